@@ -10,19 +10,22 @@ use std::{
     mem::MaybeUninit,
     os::{
         fd::OwnedFd,
-        unix::fs::OpenOptionsExt,
-        unix::net::{UnixListener, UnixStream},
+        unix::{
+            fs::OpenOptionsExt,
+            net::{UnixListener, UnixStream},
+        },
     },
     path::Path,
     sync::Arc,
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::BufMut;
 use rustix::{
     event::{PollFd, PollFlags, poll},
     fs::{FlockOperation, flock},
+    io::Errno,
     time::{
         Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
         timerfd_settime,
@@ -35,19 +38,20 @@ use crate::{
     exec, fork_servers,
     isolation::cgroup::Cgroups,
     keeper::shared::Shared,
-    protocol::{FromAgent, NotUpgraded, Upgrade, from_keeper},
+    protocol::{FromAgent, Handover, NotUpgraded, from_keeper},
     start::{spawn::Stack, spawner},
     system::{
         clock::{boottime_ms, now},
         descriptors, signals,
     },
-    table::{EndingTask, ProcessTable},
-    upgrade::{self, Obstacle},
+    table::{EndingTask, ProcessTable, UpgradeRequest},
+    upgrade::{self, Inherited, Obstacle},
     watch::{disk, memory, reaper},
 };
 
 /// A predecessor's guardian holds the lock until the predecessor's tasks are dead.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time that an exiting keeper waits for the processes that it killed.
 const EXIT_TIMEOUT_MS: u64 = 2_000;
 /// The time that an upgrade waits for a moment at which no task is starting or ending.
@@ -57,8 +61,13 @@ const UPGRADE_POLL_INTERVAL_MS: u64 = 10;
 const STACK_LEN: usize = 128 << 10;
 /// The most bytes read from the agent at once.
 const CHUNK: usize = 64 << 10;
-/// Spawning threads: one per processor up to this.
+/// The capacity that the outgoing buffer keeps after a burst.
+const MAX_IDLE_BUFFER: usize = 4 * CHUNK;
+/// Spawning threads: one per processor, within these bounds.
+const MIN_SPAWNERS: usize = 2;
 const MAX_SPAWNERS: usize = 8;
+/// The latest time that the timer is set to, which is as good as never.
+const MAX_DUE_MS: u64 = u64::MAX >> 8;
 
 /// Keeps processes for whatever agent connects at `directory`, until asked to end by SIGTERM, SIGINT or a
 /// `Shutdown`: then it kills them all.
@@ -67,66 +76,51 @@ const MAX_SPAWNERS: usize = 8;
 /// the caller's session, and ends the process when one of its threads panics. It returns in a child of that process, in
 /// which the keeper was, and the process ends with that child's exit code. `directory` must exist.
 pub fn run(directory: &Path) -> Result<(), KeeperError> {
-    let taking_over = || KeeperError::system("take over from the keeper's previous program");
-    let handover = upgrade::handover().map_err(taking_over())?;
+    // After an upgrade the lock, the guardian, the sockets and the tasks are those of the previous program.
+    let handover = upgrade::handover().map_err(takeover_error)?;
     let is_new = handover.is_none();
     let lock = match &handover {
-        Some((saved, files)) => files.take(saved.lock_fd).map_err(taking_over())?.into(),
+        Some((saved, files)) => files.take(saved.lock_fd).map_err(takeover_error)?.into(),
         None => lock(directory)?,
     };
+
     detach()?;
     match &handover {
-        Some((saved, _)) => guardian::bind_to(saved.guardian).map_err(taking_over())?,
+        Some((saved, _)) => guardian::bind_to(saved.guardian).map_err(takeover_error)?,
         None => {
             guardian::part().map_err(KeeperError::system("start the keeper beside its guardian"))?
         }
     }
     descriptors::raise_limit(handover.as_ref().and_then(|(saved, _)| saved.open_files));
+
     let shared = Arc::new(Shared::new(ProcessTable::new(), Cgroups::find())?);
     signals::install(shared.wake_fd());
-    let listen = |name| socket::listen(directory, name).map_err(file(directory, name));
-    let (listener, guests, adopted) = match handover {
-        Some((saved, files)) => (
-            files.take(saved.listener_fd).map_err(taking_over())?.into(),
-            files.take(saved.guests_fd).map_err(taking_over())?.into(),
-            shared
-                .lock()
-                .restore(&shared, saved, &files)
-                .map_err(taking_over())?,
-        ),
-        None => (listen(socket::AGENT)?, listen(socket::EXEC)?, Vec::new()),
+
+    let Opened {
+        listener,
+        guests,
+        adopted,
+    } = match handover {
+        Some((saved, files)) => take_over(&shared, saved, files).map_err(takeover_error)?,
+        None => open_sockets(directory)?,
     };
     listener
         .set_nonblocking(true)
-        .map_err(file(directory, "keeper.sock"))?;
+        .map_err(file_error(directory, socket::AGENT))?;
 
-    let spawners = thread::available_parallelism()
-        .map_or(2, usize::from)
-        .clamp(2, MAX_SPAWNERS);
-    for _ in 0..spawners {
-        let shared = shared.clone();
-        let stack = Stack::new().map_err(KeeperError::system("map a stack"))?;
-        start("spawner", move || spawner::run(&shared, stack))?;
-    }
-    let reaped = shared.clone();
-    start("reaper", move || reaper::run(&reaped, adopted))?;
-    let written = shared.clone();
-    start("streams", move || written.streams.run())?;
-    let served = shared.clone();
-    let stack = Stack::new().map_err(KeeperError::system("map a stack"))?;
-    start("fork-servers", move || fork_servers::run(&served, stack))?;
-    let watched = shared.clone();
-    start("memory", move || memory::run(&watched))?;
-    let watched = shared.clone();
-    start("disk", move || disk::run(&watched))?;
-    let visited = shared.clone();
-    let accepting = guests.try_clone().map_err(file(directory, socket::EXEC))?;
-    start("guests", move || exec::run(&visited, &accepting))?;
+    start_threads(&shared, adopted)?;
+    let exec_listener = guests
+        .try_clone()
+        .map_err(file_error(directory, socket::EXEC))?;
+    start_thread("guests", &shared, move |shared| {
+        exec::run(shared, &exec_listener)
+    })?;
 
     // This comes last, as the sign that the keeper is there.
     if is_new {
         write_pid(directory)?;
     }
+
     let result = Keeper {
         shared: &shared,
         lock: &lock,
@@ -137,6 +131,7 @@ pub fn run(directory: &Path) -> Result<(), KeeperError> {
         due_ms: None,
     }
     .serve();
+
     // The socket goes first, so that nobody connects to a keeper that is about to end.
     let _ = socket::remove(directory, socket::AGENT);
     let _ = socket::remove(directory, socket::EXEC);
@@ -145,6 +140,60 @@ pub fn run(directory: &Path) -> Result<(), KeeperError> {
     result
 }
 
+/// The sockets and the children with which a keeper begins.
+struct Opened {
+    /// The socket for the agent.
+    listener: UnixListener,
+    /// The socket for [`exec`].
+    guests: UnixListener,
+    /// The tasks and the inits of sandboxes from before an upgrade.
+    adopted: Vec<i32>,
+}
+
+fn open_sockets(directory: &Path) -> Result<Opened, KeeperError> {
+    let listen = |name| socket::listen(directory, name).map_err(file_error(directory, name));
+    Ok(Opened {
+        listener: listen(socket::AGENT)?,
+        guests: listen(socket::EXEC)?,
+        adopted: Vec::new(),
+    })
+}
+
+/// Takes the sockets and the table of the previous program, and closes the inherited descriptors that are left.
+fn take_over(shared: &Shared, saved: Handover, files: Inherited) -> io::Result<Opened> {
+    let listener = files.take(saved.listener_fd)?.into();
+    let guests = files.take(saved.guests_fd)?.into();
+    let adopted = shared.lock().restore(shared, saved, &files)?;
+    Ok(Opened {
+        listener,
+        guests,
+        adopted,
+    })
+}
+
+/// Starts the threads that spawn and watch tasks.
+fn start_threads(shared: &Arc<Shared>, adopted: Vec<i32>) -> Result<(), KeeperError> {
+    let new_stack = || Stack::new().map_err(KeeperError::system("map a stack"));
+
+    let processors = thread::available_parallelism().map_or(MIN_SPAWNERS, usize::from);
+    for _ in 0..processors.clamp(MIN_SPAWNERS, MAX_SPAWNERS) {
+        let stack = new_stack()?;
+        start_thread("spawner", shared, move |shared| spawner::run(shared, stack))?;
+    }
+
+    start_thread("reaper", shared, move |shared| reaper::run(shared, adopted))?;
+    start_thread("streams", shared, |shared| shared.streams.run())?;
+
+    let stack = new_stack()?;
+    start_thread("fork-servers", shared, move |shared| {
+        fork_servers::run(shared, stack)
+    })?;
+
+    start_thread("memory", shared, |shared| memory::run(shared))?;
+    start_thread("disk", shared, |shared| disk::run(shared))
+}
+
+/// The state of the main thread.
 struct Keeper<'a> {
     shared: &'a Shared,
     lock: &'a File,
@@ -157,6 +206,7 @@ struct Keeper<'a> {
     due_ms: Option<u64>,
 }
 
+/// The connection to the agent.
 struct Connection {
     stream: UnixStream,
     frames: Frames,
@@ -165,87 +215,115 @@ struct Connection {
     sent: usize,
 }
 
+/// The sources of events that the main thread has found ready.
+struct ReadySources {
+    /// [`Shared::wake`] was called.
+    wake: bool,
+    /// The delay of [`Shared::wake_soon`] is over.
+    wake_soon: bool,
+    /// A fork server's process has a message about its task.
+    forked_task: bool,
+    /// A task's standard input has space again.
+    writable_input: bool,
+    /// The agent's connection can be read or written, or is closed.
+    agent: bool,
+    /// A new agent connects.
+    listener: bool,
+}
+
 impl Keeper<'_> {
+    /// Handles timers and events until the keeper was asked to end and its tasks are gone.
     fn serve(&mut self) -> Result<(), KeeperError> {
-        let mut end_by = None;
+        let mut exit_due_ms = None;
         loop {
             let now = now();
-            let (due, upgrade) = {
-                let mut table = self.shared.lock();
-                table.decide(|core| core.on_time(now));
-                // The fork servers' thread isn't woken when its due time changes, so this thread tracks it.
-                let servers_due = table.servers.next_due_ms();
-                if servers_due.is_some_and(|due| due <= now.boot_ms) {
-                    self.shared.wake_servers();
+            let mut table = self.shared.lock();
+            table.decide(|core| core.on_time(now));
+            let servers_due_ms = self.wake_servers_if_due(&table, now.boot_ms);
+
+            if signals::asked_to_end() && !table.core.is_ending() {
+                table.decide(|core| core.end_all(now));
+            }
+            if table.core.is_ending() {
+                let deadline_ms = *exit_due_ms.get_or_insert(now.boot_ms + EXIT_TIMEOUT_MS);
+                if table.core.alive() == 0 || now.boot_ms >= deadline_ms {
+                    drop(table);
+                    self.send();
+                    return Ok(());
                 }
-                if signals::asked_to_end() && !table.core.is_ending() {
-                    table.decide(|core| core.end_all(now));
-                }
-                if table.core.is_ending() {
-                    let end_by = *end_by.get_or_insert(now.boot_ms + EXIT_TIMEOUT_MS);
-                    if table.core.alive() == 0 || now.boot_ms >= end_by {
-                        drop(table);
-                        self.send();
-                        return Ok(());
-                    }
-                }
-                let servers_due = servers_due.filter(|due| *due > now.boot_ms);
-                (
-                    table
-                        .core
-                        .next_due_ms()
-                        .into_iter()
-                        .chain(end_by)
-                        .chain(servers_due)
-                        .min(),
-                    table.upgrade.take(),
-                )
-            };
-            let upgrade_due =
-                upgrade.and_then(|(order, asked_ms)| self.upgrade(order, asked_ms, now.boot_ms));
-            let due = due.into_iter().chain(upgrade_due).min();
+            }
+
+            let core_due_ms = table.core.next_due_ms();
+            let upgrade = table.upgrade.take();
+            drop(table);
+
+            let upgrade_due_ms = upgrade.and_then(|request| self.try_upgrade(request, now.boot_ms));
             self.send();
-            self.set_timer(due)
+
+            let due_times = [core_due_ms, exit_due_ms, servers_due_ms, upgrade_due_ms];
+            let next_due_ms = due_times.into_iter().flatten().min();
+            self.set_timer(next_due_ms)
                 .map_err(KeeperError::system("set a timer"))?;
             self.wait()
                 .map_err(KeeperError::system("wait for events"))?;
         }
     }
 
-    /// Returns only if the keeper is still this program: with the time of the next try, if there is one.
-    fn upgrade(&self, order: Upgrade, asked_ms: u64, now_ms: u64) -> Option<u64> {
-        let Err(obstacle) =
-            upgrade::execute(self.shared, &order, self.lock, &self.listener, &self.guests);
+    /// Wakes the fork servers' thread if its due time has come; otherwise returns that time. That thread isn't woken when
+    /// its due time changes, so this one tracks it.
+    fn wake_servers_if_due(&self, table: &ProcessTable, now_ms: u64) -> Option<u64> {
+        let due_ms = table.servers.next_due_ms()?;
+        if due_ms > now_ms {
+            return Some(due_ms);
+        }
+
+        self.shared.wake_servers();
+        None
+    }
+
+    /// Executes the new program. Returns only if that fails: with the time of the next try, or with `None` once the agent
+    /// has been told.
+    fn try_upgrade(&self, request: UpgradeRequest, now_ms: u64) -> Option<u64> {
+        let Err(obstacle) = upgrade::execute(
+            self.shared,
+            &request.order,
+            self.lock,
+            &self.listener,
+            &self.guests,
+        );
+
         let mut table = self.shared.lock();
-        if matches!(obstacle, Obstacle::Busy) && now_ms < asked_ms + UPGRADE_TIMEOUT_MS {
-            table.upgrade = Some((order, asked_ms));
+        let has_time_left = now_ms < request.asked_ms + UPGRADE_TIMEOUT_MS;
+        if matches!(obstacle, Obstacle::Busy) && has_time_left {
+            table.upgrade = Some(request);
             return Some(now_ms + UPGRADE_POLL_INTERVAL_MS);
         }
-        let when_idle = !matches!(obstacle, Obstacle::System(_));
+
         table.send(from_keeper::Message::NotUpgraded(NotUpgraded {
             reason: obstacle.to_string(),
-            when_idle,
+            when_idle: matches!(obstacle, Obstacle::Busy | Obstacle::Tasks),
         }));
         None
     }
 
+    /// Sets the timer, or disarms it with `None`.
     fn set_timer(&mut self, due_ms: Option<u64>) -> io::Result<()> {
         if self.due_ms == due_ms {
             return Ok(());
         }
         self.due_ms = due_ms;
-        // Zero would disarm; and what lies centuries ahead is as good as never.
-        let due_ms = due_ms.map_or(0, |due| due.clamp(1, u64::MAX >> 8));
-        let due = Timespec {
-            tv_sec: (due_ms / 1_000) as i64,
-            tv_nsec: (due_ms % 1_000 * 1_000_000) as i64,
+
+        // A time of zero disarms the timer.
+        let timer_ms = match due_ms {
+            Some(due_ms) => due_ms.clamp(1, MAX_DUE_MS),
+            None => 0,
         };
         let once = Itimerspec {
-            it_interval: Timespec {
-                tv_sec: 0,
-                tv_nsec: 0,
+            it_interval: Timespec::default(),
+            it_value: Timespec {
+                tv_sec: (timer_ms / 1_000) as i64,
+                tv_nsec: (timer_ms % 1_000 * 1_000_000) as i64,
             },
-            it_value: due,
         };
         timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &once)?;
         Ok(())
@@ -253,76 +331,90 @@ impl Keeper<'_> {
 
     /// Waits for any event and handles it.
     fn wait(&mut self) -> io::Result<()> {
-        let wake = self.shared.wake_fd();
-        let soon = self.shared.soon_fd();
-        let lent = self.shared.lent_fd();
-        let writable_inputs = &*self.shared.writable_inputs;
-        let mut files = vec![
-            PollFd::new(&wake, PollFlags::IN),
-            PollFd::new(&self.timer, PollFlags::IN),
-            PollFd::new(&self.listener, PollFlags::IN),
-            PollFd::new(&soon, PollFlags::IN),
-            PollFd::new(&lent, PollFlags::IN),
-            PollFd::new(writable_inputs, PollFlags::IN),
-        ];
-        if let Some(connection) = &self.connection {
-            let writable = if connection.is_sending() {
-                PollFlags::OUT
-            } else {
-                PollFlags::empty()
-            };
-            files.push(PollFd::new(&connection.stream, PollFlags::IN | writable));
-        }
-        match poll(&mut files, None) {
-            Err(error) if error != rustix::io::Errno::INTR => return Err(error.into()),
-            _ => {}
-        }
-        let came = |number: usize| {
-            files
-                .get(number)
-                .is_some_and(|file| !file.revents().is_empty())
-        };
-        let woken = came(0);
-        let connecting = came(2);
-        let woken_soon = came(3);
-        let saying = came(4);
-        let has_writable_input = came(5);
-        let talking = came(6);
-        drop(files);
-        if woken {
+        let ready = self.poll()?;
+
+        if ready.wake {
             self.shared.woken();
         }
-        if woken_soon {
+        if ready.wake_soon {
             self.shared.woken_soon();
         }
-        if saying {
+
+        if ready.forked_task {
             self.read_task_messages();
         }
-        if has_writable_input {
+        if ready.writable_input {
             self.shared.clear_writable_inputs();
             self.shared.lock().fill_pipes();
         }
-        if talking && self.listen().is_err() {
+
+        if ready.agent && self.read_agent_messages().is_err() {
             self.disconnect();
         }
-        if connecting && let Ok((stream, _)) = self.listener.accept() {
+        if ready.listener
+            && let Ok((stream, _)) = self.listener.accept()
+        {
             self.connect(stream)?;
         }
         Ok(())
     }
 
+    /// Blocks until a source is ready, the timer fires or a signal arrives.
+    fn poll(&self) -> io::Result<ReadySources> {
+        let wake = self.shared.wake_fd();
+        let wake_soon = self.shared.soon_fd();
+        let forked_tasks = self.shared.lent_fd();
+        let mut files = vec![
+            PollFd::new(&wake, PollFlags::IN),
+            PollFd::new(&self.timer, PollFlags::IN),
+            PollFd::new(&self.listener, PollFlags::IN),
+            PollFd::new(&wake_soon, PollFlags::IN),
+            PollFd::new(&forked_tasks, PollFlags::IN),
+            PollFd::new(&*self.shared.writable_inputs, PollFlags::IN),
+        ];
+        if let Some(connection) = &self.connection {
+            let mut flags = PollFlags::IN;
+            if connection.is_sending() {
+                flags |= PollFlags::OUT;
+            }
+            files.push(PollFd::new(&connection.stream, flags));
+        }
+
+        match poll(&mut files, None) {
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+
+        // The positions are those in `files`. The timer needs no handling: every round looks at the clock.
+        let is_ready = |position: usize| {
+            files
+                .get(position)
+                .is_some_and(|file| !file.revents().is_empty())
+        };
+        Ok(ReadySources {
+            wake: is_ready(0),
+            listener: is_ready(2),
+            wake_soon: is_ready(3),
+            forked_task: is_ready(4),
+            writable_input: is_ready(5),
+            agent: is_ready(6),
+        })
+    }
+
     /// Reads the messages by which forked tasks report that they have finished.
     fn read_task_messages(&self) {
-        let readable_streams = self.shared.readable_streams();
-        let now = boottime_ms();
+        let pids = self.shared.readable_streams();
+        let now_ms = boottime_ms();
+
         let mut table = self.shared.lock();
-        let over: Vec<EndingTask> = readable_streams
+        let finished: Vec<EndingTask> = pids
             .into_iter()
-            .filter_map(|pid| table.hear(pid, now))
+            .filter_map(|pid| table.hear(pid, now_ms))
             .collect();
         drop(table);
+
         self.shared
-            .report_ends(over, |orders| self.shared.wake_spawners(orders));
+            .report_ends(finished, |orders| self.shared.wake_spawners(orders));
     }
 
     /// The newest connection is the agent; what an older one sent but was not read is lost, as it would be had
@@ -345,19 +437,21 @@ impl Keeper<'_> {
     }
 
     /// Reads and handles the agent's pending messages. Fails when the connection is of no further use.
-    fn listen(&mut self) -> io::Result<()> {
+    fn read_agent_messages(&mut self) -> io::Result<()> {
         let Some(connection) = &mut self.connection else {
             return Ok(());
         };
+
         let mut chunk = [MaybeUninit::<u8>::uninit(); CHUNK];
         loop {
             match rustix::io::read(&connection.stream, &mut chunk) {
                 Ok(([], _)) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok((read, _)) => connection.frames.buffer().put_slice(read),
-                Err(rustix::io::Errno::AGAIN) => return Ok(()),
-                Err(rustix::io::Errno::INTR) => continue,
+                Err(Errno::AGAIN) => return Ok(()),
+                Err(Errno::INTR) => continue,
                 Err(error) => return Err(error.into()),
             }
+
             let now = now();
             let mut table = self.shared.lock();
             while let Some(FromAgent { message }) =
@@ -370,31 +464,32 @@ impl Keeper<'_> {
             }
             let orders = table.core.orders();
             drop(table);
+
             self.shared.wake_spawners(orders);
         }
     }
 
+    /// Writes the table's messages to the agent, until there are no more or the socket is full.
     fn send(&mut self) {
         let Some(connection) = &mut self.connection else {
             return;
         };
+
         loop {
             if !connection.is_sending() {
-                let mut emptied = std::mem::take(&mut connection.sending);
-                emptied.clear();
-                emptied.shrink_to(4 * CHUNK);
+                let emptied = connection.take_buffer();
                 let Some(unsent) = self.shared.lock().take_unsent(emptied) else {
                     return self.disconnect();
                 };
-                (connection.sending, connection.sent) = (unsent, 0);
+                connection.sending = unsent;
+                connection.sent = 0;
             }
             if !connection.is_sending() {
                 return;
             }
-            match connection
-                .stream
-                .write(&connection.sending[connection.sent..])
-            {
+
+            let rest = &connection.sending[connection.sent..];
+            match connection.stream.write(rest) {
                 Ok(length) => connection.sent += length,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -408,11 +503,19 @@ impl Connection {
     fn is_sending(&self) -> bool {
         self.sent < self.sending.len()
     }
+
+    /// Takes the outgoing buffer, emptied for reuse.
+    fn take_buffer(&mut self) -> Vec<u8> {
+        let mut buffer = std::mem::take(&mut self.sending);
+        buffer.clear();
+        buffer.shrink_to(MAX_IDLE_BUFFER);
+        buffer
+    }
 }
 
 /// Locks the directory; fails if another keeper holds it.
 fn lock(directory: &Path) -> Result<File, KeeperError> {
-    let file_failure = || file(directory, "keeper.lock");
+    let file_failure = || file_error(directory, "keeper.lock");
     let lock = File::options()
         .create(true)
         .truncate(false)
@@ -421,14 +524,15 @@ fn lock(directory: &Path) -> Result<File, KeeperError> {
         .mode(0o600)
         .open(directory.join("keeper.lock"))
         .map_err(file_failure())?;
-    let until = std::time::Instant::now() + LOCK_TIMEOUT;
+
+    let until = Instant::now() + LOCK_TIMEOUT;
     loop {
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(lock),
-            Err(rustix::io::Errno::WOULDBLOCK) if std::time::Instant::now() < until => {
-                thread::sleep(Duration::from_millis(10));
+            Err(Errno::WOULDBLOCK) if Instant::now() < until => {
+                thread::sleep(LOCK_POLL_INTERVAL);
             }
-            Err(rustix::io::Errno::WOULDBLOCK) => {
+            Err(Errno::WOULDBLOCK) => {
                 return Err(KeeperError::AlreadyRunning {
                     directory: directory.to_owned(),
                 });
@@ -446,6 +550,7 @@ fn detach() -> Result<(), KeeperError> {
         // Half a keeper would be worse than none: the tasks die with it, and the agent starts another.
         std::process::abort();
     }));
+
     // The call fails only when this process leads a group already, which is as good.
     let _ = rustix::process::setsid();
     descriptors::empty_stdin().map_err(KeeperError::system("replace the standard input"))?;
@@ -465,23 +570,30 @@ fn write_pid(directory: &Path) -> Result<(), KeeperError> {
     let new = directory.join("keeper.pid.new");
     fs::write(&new, format!("{}\n", std::process::id()))
         .and_then(|()| fs::rename(&new, directory.join("keeper.pid")))
-        .map_err(file(directory, "keeper.pid"))
+        .map_err(file_error(directory, "keeper.pid"))
 }
 
-fn start<R>(name: &str, run: impl FnOnce() -> R + Send + 'static) -> Result<(), KeeperError> {
-    let body = move || {
-        run();
-    };
-    let thread = thread::Builder::new()
+fn start_thread(
+    name: &str,
+    shared: &Arc<Shared>,
+    run: impl FnOnce(&Arc<Shared>) + Send + 'static,
+) -> Result<(), KeeperError> {
+    let shared = Arc::clone(shared);
+    thread::Builder::new()
         .name(name.into())
         .stack_size(STACK_LEN)
-        .spawn(body);
-    thread
-        .map(drop)
-        .map_err(KeeperError::system("start a thread"))
+        .spawn(move || run(&shared))
+        .map_err(KeeperError::system("start a thread"))?;
+    Ok(())
 }
 
-fn file(directory: &Path, name: &str) -> impl FnOnce(io::Error) -> KeeperError {
+fn takeover_error(source: io::Error) -> KeeperError {
+    let what = "take over from the keeper's previous program";
+    KeeperError::System { what, source }
+}
+
+/// For `map_err`: names the file that could not be used.
+fn file_error(directory: &Path, name: &str) -> impl FnOnce(io::Error) -> KeeperError {
     let path = directory.join(name);
     move |source| KeeperError::File { path, source }
 }

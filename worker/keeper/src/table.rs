@@ -31,7 +31,7 @@ use crate::{
         Stop, Upgrade, Welcome, Withdraw, from_agent::Message as FromAgent,
         from_keeper::Message as ToAgent,
     },
-    start::spawn::Spawned,
+    start::{error::StartError, spawn::Spawned},
     stdio::{input::Input, streams::Written},
     system::{process, process_tree, task_tag::TaskTag, usage::Usage},
     upgrade::{HANDOVER_VERSION, own_program},
@@ -54,7 +54,7 @@ pub(crate) struct SpawnRequest {
     pub number: u64,
 }
 
-/// The outcome of an [`SpawnRequest`], before it is entered in the table.
+/// The outcome of a [`SpawnRequest`], before it is entered in the table.
 pub(crate) struct SpawnResult {
     pub key: Key,
     pub number: u64,
@@ -66,7 +66,7 @@ pub(crate) struct SpawnResult {
 struct MainProcess {
     key: Key,
     /// The reason why the process could not run the task's program.
-    failure: Option<(End, String)>,
+    failure: Option<StartError>,
     running: RunningProcess,
 }
 
@@ -131,6 +131,13 @@ impl Watched {
     }
 }
 
+/// An agent's order to upgrade, which may have to be tried several times.
+pub(crate) struct UpgradeRequest {
+    pub order: Upgrade,
+    /// The time of the order's arrival.
+    pub asked_ms: u64,
+}
+
 /// The keeper's shared state; see the module.
 pub(crate) struct ProcessTable {
     /// The pure core, driven through [`ProcessTable::decide`]. Once a thread has taken an order, only its memo stays here.
@@ -152,8 +159,8 @@ pub(crate) struct ProcessTable {
     pub suspects: HashMap<i32, Option<TaskTag>>,
     /// The processes whose standard input the agent feeds.
     reading: BTreeSet<i32>,
-    /// The upgrade that the present agent has requested, and when.
-    pub upgrade: Option<(Upgrade, u64)>,
+    /// The upgrade that the present agent has requested.
+    pub upgrade: Option<UpgradeRequest>,
     /// Framed messages for the agent; `None` when there is no agent.
     unsent: Option<Vec<u8>>,
 }
@@ -187,6 +194,7 @@ impl ProcessTable {
         } = self.core.standing().unwrap_or_default();
         let processes = self.core.processes().map(listed).collect();
         let keeper_pid = std::process::id();
+
         self.unsent = Some(Vec::new());
         self.upgrade = None;
         self.send(ToAgent::Welcome(Welcome {
@@ -205,6 +213,7 @@ impl ProcessTable {
             mounts: true,
             volumes: true,
         }));
+
         self.feed_on();
     }
 
@@ -221,16 +230,18 @@ impl ProcessTable {
                 connection,
                 deadline_ms,
             }) => {
-                self.core.set_session(
-                    KeptSession {
-                        session,
-                        connection,
-                        deadline_ms,
-                    },
-                    now,
-                );
+                let kept = KeptSession {
+                    session,
+                    connection,
+                    deadline_ms,
+                };
+                self.core.set_session(kept, now);
             }
-            FromAgent::Spawn(spawn) => self.order(spawn, now),
+            FromAgent::Spawn(spawn) => {
+                if let Some(order) = order_of(spawn) {
+                    self.core.order(order, now);
+                }
+            }
             FromAgent::Withdraw(Withdraw { key: Some(key) }) => self.core.withdraw(key.into()),
             FromAgent::Stop(Stop {
                 key: Some(key),
@@ -258,7 +269,10 @@ impl ProcessTable {
             }
             FromAgent::SetForkServer(definition) => self.servers.set(definition, now.boot_ms),
             FromAgent::Feed(feed) => self.feed(feed),
-            FromAgent::Upgrade(order) => self.upgrade = Some((order, now.boot_ms)),
+            FromAgent::Upgrade(order) => {
+                let asked_ms = now.boot_ms;
+                self.upgrade = Some(UpgradeRequest { order, asked_ms });
+            }
             FromAgent::Shutdown(_) => self.core.end_all(now),
             // A message without a key is ignored.
             FromAgent::Withdraw(_)
@@ -266,16 +280,11 @@ impl ProcessTable {
             | FromAgent::LimitGrace(_)
             | FromAgent::SetTimeLimit(_) => {}
         }
+
         self.carry_out_effects();
     }
 
-    fn order(&mut self, spawn: Spawn, now: Now) {
-        if let Some(order) = order_of(spawn) {
-            self.core.order(order, now);
-        }
-    }
-
-    /// Applies an event to the core, and carries out the resulting deeds.
+    /// Applies an event to the core, and carries out the resulting effects.
     pub fn decide(&mut self, happened: impl FnOnce(&mut keeper::Table<Spawn>)) {
         happened(&mut self.core);
         self.carry_out_effects();
@@ -283,20 +292,20 @@ impl ProcessTable {
 
     // Calls of the keeper's threads.
 
-    /// The next process to make.
+    /// Takes the next order that may start, and begins its spawn.
     pub fn next_order(&mut self, now: Now) -> Option<SpawnRequest> {
-        let order = self.core.next_order(now).map(|(key, ordered)| {
-            let spawn = std::mem::take(ordered);
-            ordered.memo = spawn.memo.clone();
+        let taken = self.core.next_order(now).map(|(key, kept)| {
+            // The core keeps only the memo, for the welcome of a later agent.
+            let spawn = std::mem::take(kept);
+            kept.memo = spawn.memo.clone();
             (key, spawn)
         });
+        // The core may have ended orders instead, because their session has expired.
         self.carry_out_effects();
-        let (key, spawn) = order?;
-        Some(SpawnRequest {
-            key,
-            spawn,
-            number: self.begin_spawn(),
-        })
+
+        let (key, spawn) = taken?;
+        let number = self.begin_spawn();
+        Some(SpawnRequest { key, spawn, number })
     }
 
     /// Registers a spawn; returns its number for [`Self::end_spawn`].
@@ -316,7 +325,7 @@ impl ProcessTable {
         self.latest_spawn
     }
 
-    /// The process was made; it may have ended already.
+    /// Enters a task's new process, which may have ended already, and tells the core.
     pub fn insert_process(
         &mut self,
         key: Key,
@@ -325,9 +334,12 @@ impl ProcessTable {
         now: Now,
     ) {
         let Spawned { pid, failure } = spawned;
-        let runs = failure.is_none();
-        let reads = running.input.is_some();
-        self.tags.extend(running.tag);
+        let runs_program = failure.is_none();
+        let takes_input = running.input.is_some();
+
+        if let Some(tag) = running.tag {
+            self.tags.insert(tag);
+        }
         self.pids.insert(
             pid,
             MainProcess {
@@ -337,8 +349,9 @@ impl ProcessTable {
             },
         );
         self.suspects.remove(&pid);
-        self.decide(|core| core.made(key, pid as u32, runs, now));
-        if runs && reads {
+        self.decide(|core| core.made(key, pid as u32, runs_program, now));
+
+        if runs_program && takes_input {
             self.reading.insert(pid);
             self.feed_one(pid, Input::go_on);
         }
@@ -372,57 +385,69 @@ impl ProcessTable {
 
     /// The tasks that have this kind of limit.
     pub fn watched(&self, watch: Watch) -> Vec<Watched> {
-        let limited = self.pids.iter().filter(|(_, main)| match watch {
-            Watch::Memory => main.running.memory_mib > 0,
-            Watch::Disk => main.running.disk.is_some(),
-            Watch::All => true,
-        });
-        let watched = |(pid, MainProcess { key, running, .. }): (&i32, &MainProcess)| Watched {
-            main: *pid,
-            tag: running.tag,
-            key: *key,
-            user: running
-                .spawn
-                .isolation
-                .as_ref()
-                .map_or(0, |isolation| isolation.user),
-            limit_mib: running.memory_mib,
-            disk: running.disk.clone(),
-            confinement: running.confinement.clone(),
-        };
-        limited.map(watched).collect()
+        let mut tasks = Vec::new();
+        for (pid, MainProcess { key, running, .. }) in &self.pids {
+            let has_limit = match watch {
+                Watch::Memory => running.memory_mib > 0,
+                Watch::Disk => running.disk.is_some(),
+                Watch::All => true,
+            };
+            if !has_limit {
+                continue;
+            }
+
+            tasks.push(Watched {
+                main: *pid,
+                tag: running.tag,
+                key: *key,
+                user: running.spawn.user(),
+                limit_mib: running.memory_mib,
+                disk: running.disk.clone(),
+                confinement: running.confinement.clone(),
+            });
+        }
+        tasks
     }
 
     /// Kills a task that exceeded its memory limit, if `pid` is still its process.
     pub fn out_of_memory(&mut self, pid: i32, key: Key, used_kib: u64, now: Now) {
-        if let Some(MainProcess { running, .. }) =
-            self.pids.get_mut(&pid).filter(|main| main.key == key)
-        {
-            running.reaped.max_memory_kib = running.reaped.max_memory_kib.max(used_kib);
-            self.decide(|core| core.end(key, End::OutOfMemory, Signal::Kill, now));
-        }
+        let Some(running) = self.process_of_task(pid, key) else {
+            return;
+        };
+
+        running.reaped.max_memory_kib = running.reaped.max_memory_kib.max(used_kib);
+        self.decide(|core| core.end(key, End::OutOfMemory, Signal::Kill, now));
     }
 
     /// Kills a task for a reason that its end will give, if `pid` is still its process.
     pub fn over_limit(&mut self, pid: i32, key: Key, reason: String, now: Now) {
-        if let Some(main) = self
-            .pids
-            .get_mut(&pid)
-            .filter(|main| main.key == key && !process::has_ended(pid))
-        {
-            main.running.verdict.get_or_insert(reason);
-            self.decide(|core| core.end(key, End::Signal, Signal::Kill, now));
+        let Some(running) = self.process_of_task(pid, key) else {
+            return;
+        };
+        if process::has_ended(pid) {
+            return;
         }
+
+        running.verdict.get_or_insert(reason);
+        self.decide(|core| core.end(key, End::Signal, Signal::Kill, now));
+    }
+
+    /// The process with this id, unless it was reaped or runs another task by now.
+    fn process_of_task(&mut self, pid: i32, key: Key) -> Option<&mut RunningProcess> {
+        let main = self.pids.get_mut(&pid)?;
+        (main.key == key).then_some(&mut main.running)
     }
 
     // Messages for the agent.
 
-    /// Takes the framed messages for the agent; `None` when it has to be given up.
+    /// Exchanges the framed messages for an empty buffer. `None`: there is no agent, or it reads too little and has to be
+    /// given up.
     pub fn take_unsent(&mut self, emptied: Vec<u8>) -> Option<Vec<u8>> {
-        match &mut self.unsent {
-            Some(unsent) if unsent.len() <= MAX_UNSENT => Some(std::mem::replace(unsent, emptied)),
-            _ => None,
+        let unsent = self.unsent.as_mut()?;
+        if unsent.len() > MAX_UNSENT {
+            return None;
         }
+        Some(std::mem::replace(unsent, emptied))
     }
 
     /// Whether there is something for [`ProcessTable::take_unsent`].
@@ -432,16 +457,24 @@ impl ProcessTable {
             .is_some_and(|unsent| !unsent.is_empty())
     }
 
-    /// Carries out the core's deeds.
+    /// Sends the signals and the messages that the core has decided on.
     fn carry_out_effects(&mut self) {
-        while let Some(deed) = self.core.next_deed() {
-            match deed {
+        while let Some(effect) = self.core.next_deed() {
+            match effect {
                 Effect::Signal {
                     key,
                     process,
                     signal,
                     first,
-                } => self.signal(key, process as i32, signal, first),
+                } => {
+                    let pid = process as i32;
+                    if !process::has_ended(pid) {
+                        self.signal(pid, signal);
+                    } else if first {
+                        // A process that has exited before any signal must not be reported as stopped.
+                        self.core.ended_before(key);
+                    }
+                }
                 Effect::Started {
                     key,
                     process: pid,
@@ -459,25 +492,17 @@ impl ProcessTable {
         }
     }
 
-    fn signal(&mut self, key: Key, pid: i32, signal: Signal, first: bool) {
+    /// Sends SIGTERM to all processes of a task, or SIGKILL to its main process and that one's group.
+    fn signal(&self, pid: i32, signal: Signal) {
         match signal {
-            _ if process::has_ended(pid) => {
-                // A process that has already exited must not be reported as stopped.
-                if first {
-                    self.core.ended_before(key);
-                }
-            }
             Signal::Ask => {
                 let running = self.pids.get(&pid).map(|main| &main.running);
-                let adopted = running
-                    .map(|running| running.confinement.orphans(running.tag))
-                    .unwrap_or_default();
-                process_tree::tell(
-                    pid,
-                    running.and_then(|running| running.tag),
-                    adopted,
-                    libc::SIGTERM,
-                );
+                let tag = running.and_then(|running| running.tag);
+                let orphans_in_sandbox = match running {
+                    Some(running) => running.confinement.orphans(tag),
+                    None => Vec::new(),
+                };
+                process_tree::tell(pid, tag, orphans_in_sandbox, libc::SIGTERM);
             }
             // Once the process has ended, the reaping thread kills its descendants.
             Signal::Kill => {
@@ -488,20 +513,20 @@ impl ProcessTable {
         }
     }
 
+    /// Queues a message for the agent. Without an agent it is dropped: the next one learns the state from its welcome.
     pub fn send(&mut self, message: ToAgent) {
-        if let Some(unsent) = &mut self.unsent {
-            // The bounds on what is kept and on texts make every message fit a frame.
-            let framed = frames::encode(
-                &FromKeeper {
-                    message: Some(message),
-                },
-                unsent,
-            );
-            debug_assert!(framed.is_ok());
-        }
+        let Some(unsent) = &mut self.unsent else {
+            return;
+        };
+
+        let message = Some(message);
+        let framed = frames::encode(&FromKeeper { message }, unsent);
+        // The bounds on what is kept and on texts make every message fit a frame.
+        debug_assert!(framed.is_ok());
     }
 }
 
+/// The core's form of an order; none if it has no key.
 fn order_of(spawn: Spawn) -> Option<keeper::Order<Spawn>> {
     Some(keeper::Order {
         key: spawn.key?.into(),
@@ -514,6 +539,7 @@ fn order_of(spawn: Spawn) -> Option<keeper::Order<Spawn>> {
     })
 }
 
+/// A process's entry in a welcome.
 fn listed(process: &keeper::Process<Spawn>) -> Process {
     let order = &process.order;
     let listed = Process {

@@ -28,7 +28,7 @@ use crate::{
     protocol::{Exec, Spawn, Window},
     start::{
         prepare::Prepared,
-        spawn::{Spawned, Stack},
+        spawn::{ChildFiles, Spawned, Stack},
     },
     system::signals,
     table::{
@@ -163,7 +163,7 @@ fn spawn(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
         spawn.env.retain(|entry| !entry.starts_with(b"TERM="));
         spawn.env.push(format!("TERM={}", order.term).into());
     }
-    let mut prepared = Prepared::new(&spawn).map_err(|(_, detail)| io::Error::other(detail))?;
+    let mut prepared = Prepared::new(&spawn).map_err(|error| io::Error::other(error.detail))?;
     prepared.has_terminal = order.terminal.is_some();
     visit
         .confinement
@@ -180,14 +180,15 @@ fn spawn(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
         .iter()
         .try_for_each(|end| fcntl_setfl(end, OFlags::NONBLOCK))?;
     let [stdin, stdout, stderr] = ends.of_guest.each_ref().map(AsRawFd::as_raw_fd);
-    let spawned = visit.confinement.spawn(
-        prepared,
-        Some(stdin),
-        [stdout, stderr],
-        visit.tag,
-        None,
-        &mut Stack::new()?,
-    )?;
+    let files = ChildFiles {
+        stdin: Some(stdin),
+        stdout,
+        stderr,
+        control: None,
+    };
+    let spawned = visit
+        .confinement
+        .spawn(prepared, files, visit.tag, &mut Stack::new()?)?;
     Ok((spawned, ends))
 }
 

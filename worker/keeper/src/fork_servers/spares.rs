@@ -18,12 +18,11 @@ use rustix::{
         SendAncillaryMessage, SendFlags, recv, recvmsg, sendmsg, sockopt::set_socket_passcred,
     },
 };
-use worker_core::End;
 
 use crate::{
     isolation::{confinement::Confinement, sandbox::Sandbox},
     protocol::{SavedLent, Spawn},
-    start::spawn::{SpawnStep, explain},
+    start::error::{SpawnStep, StartError},
     system::{
         process::{self, Reaped},
         process_tree,
@@ -76,7 +75,7 @@ pub(crate) enum TaskMessage {
     Over(Reaped),
     /// The process can't run the task, or exited before reading it. `1, errno, 0`: it can't open its output. `2, errno,
     /// 0`: it can't enter its directory.
-    Unable(End, String),
+    Unable(StartError),
     /// An invalid message, or the end of the stream.
     Nothing,
 }
@@ -260,10 +259,9 @@ impl AssignedSpare {
             Ok((length, _)) => length,
             // The process closed its stream with the request unread.
             Err(Errno::CONNRESET) => {
-                return TaskMessage::Unable(
-                    End::NotStarted,
-                    "its process ended before it had read its command".into(),
-                );
+                return TaskMessage::Unable(StartError::not_started(
+                    "its process ended before it had read its command",
+                ));
             }
             Err(_) => 0,
         };
@@ -273,8 +271,8 @@ impl AssignedSpare {
                 .map_or(0, |bytes| u32::from_le_bytes(*bytes))
         };
         let unable = |step, errno: u32| {
-            let (end, detail) = explain("", &self.directory, step, errno.cast_signed());
-            TaskMessage::Unable(end, detail)
+            let error = StartError::of_step("", &self.directory, step, errno.cast_signed());
+            TaskMessage::Unable(error)
         };
         match (length, [number(0), number(4), number(8)]) {
             (12, [0, cpu_ms, kib]) => TaskMessage::Over(Reaped {

@@ -21,7 +21,10 @@ use crate::{
     isolation::{confinement::Confinement, sandbox::Tenant},
     keeper::shared::Shared,
     protocol::{SetForkServer, Spawn},
-    start::{prepare::Prepared, spawn::Stack},
+    start::{
+        prepare::Prepared,
+        spawn::{ChildFiles, Stack},
+    },
     system::{clock::boottime_ms, signals},
 };
 
@@ -124,16 +127,15 @@ fn start(
         overlay,
         ..Spawn::default()
     };
-    let prepared = Prepared::new(&spawn).map_err(|(_, detail)| io::Error::other(detail))?;
+    let prepared = Prepared::new(&spawn).map_err(|error| io::Error::other(error.detail))?;
     let (ours, theirs) = UnixStream::pair()?;
     let confinement = shared.confinement(&spawn, Tenant::Server)?;
-    let spawned = confinement.spawn(
-        prepared,
-        None,
-        [log.as_raw_fd(); 2],
-        None,
-        Some(theirs.as_raw_fd()),
-        stack,
-    )?;
+    let files = ChildFiles {
+        stdin: None,
+        stdout: log.as_raw_fd(),
+        stderr: log.as_raw_fd(),
+        control: Some(theirs.as_raw_fd()),
+    };
+    let spawned = confinement.spawn(prepared, files, None, stack)?;
     Ok((spawned.pid, ours, confinement, Arc::new(log)))
 }

@@ -1,6 +1,6 @@
 //! The confinement of a task's or a fork server's processes: a sandbox and a cgroup, either of which may be absent.
 
-use std::{io, os::fd::RawFd, sync::Arc};
+use std::{io, sync::Arc};
 
 use crate::{
     isolation::{
@@ -9,7 +9,7 @@ use crate::{
     },
     start::{
         prepare::Prepared,
-        spawn::{Spawned, Stack, spawn},
+        spawn::{ChildFiles, Spawned, Stack, spawn},
     },
     system::task_tag::TaskTag,
 };
@@ -26,13 +26,11 @@ impl Confinement {
     pub fn spawn(
         &self,
         prepared: Prepared,
-        inlet: Option<RawFd>,
-        outlets: [RawFd; 2],
+        files: ChildFiles,
         tag: Option<TaskTag>,
-        control: Option<RawFd>,
         stack: &mut Stack,
     ) -> io::Result<Spawned> {
-        let make = self.spawning(prepared, inlet, outlets, tag, control);
+        let make = self.spawning(prepared, files, tag);
         match &self.sandbox {
             Some(sandbox) => sandbox.run(make),
             None => make(stack),
@@ -43,17 +41,15 @@ impl Confinement {
     pub fn spawning(
         &self,
         prepared: Prepared,
-        inlet: Option<RawFd>,
-        outlets: [RawFd; 2],
+        files: ChildFiles,
         tag: Option<TaskTag>,
-        control: Option<RawFd>,
     ) -> impl FnOnce(&mut Stack) -> io::Result<Spawned> + use<> {
         let cgroups = self
             .slot
             .as_deref()
             .map(Slot::entrances)
             .unwrap_or_default();
-        move |stack| spawn(&prepared, inlet, outlets, tag, &cgroups, control, stack)
+        move |stack| spawn(&prepared, files, tag, &cgroups, stack)
     }
 
     /// See [`Sandbox::server_overlay`].

@@ -22,6 +22,13 @@ pub(crate) struct Isolation {
 }
 
 impl protocol::Spawn {
+    /// The user that the order asks for; 0: the keeper's own.
+    pub(crate) fn user(&self) -> u32 {
+        self.isolation
+            .as_ref()
+            .map_or(0, |isolation| isolation.user)
+    }
+
     /// The sandbox that the order asks for.
     pub(crate) fn sandbox(&self) -> Option<&protocol::Sandbox> {
         self.isolation.as_ref()?.sandbox.as_ref()

@@ -74,27 +74,23 @@ const MAX_SEND_DELAY: Timespec = Timespec {
 };
 /// An end is told at once if fewer processes than this wait behind it, so that the agent orders more in time.
 const SHORT_CHAIN: usize = 4;
+/// The most events taken from an epoll set at once.
+const MAX_EVENTS: usize = 64;
 
 impl Shared {
     pub fn new(table: ProcessTable, cgroups: Option<Arc<Cgroups>>) -> Result<Shared, KeeperError> {
-        let event = || {
-            eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
-                .map_err(KeeperError::system("make an eventfd"))
-        };
-        let wake = event()?;
-        let servers = event()?;
+        let wake = new_eventfd()?;
+        let servers = new_eventfd()?;
         let soon = timerfd_create(
             TimerfdClockId::Monotonic,
             TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK,
         )
         .map_err(KeeperError::system("make a timer"))?;
+
         Ok(Shared {
             table: Mutex::new(table),
             streams: Streams::new()?,
-            writable_inputs: Arc::new(
-                epoll::create(epoll::CreateFlags::CLOEXEC)
-                    .map_err(KeeperError::system("make an epoll set"))?,
-            ),
+            writable_inputs: Arc::new(new_epoll_set()?),
             tags: TagAllocator::new(),
             sandboxes: Sandboxes::default(),
             cgroups,
@@ -107,8 +103,7 @@ impl Shared {
             soon,
             soon_set: AtomicBool::new(false),
             servers,
-            lent: epoll::create(epoll::CreateFlags::CLOEXEC)
-                .map_err(KeeperError::system("make an epoll set"))?,
+            lent: new_epoll_set()?,
         })
     }
 
@@ -133,52 +128,52 @@ impl Shared {
 
     /// An empty sandbox and an empty cgroup, as far as the order asks for them.
     pub fn confinement(&self, spawn: &Spawn, tenant: Tenant) -> io::Result<Confinement> {
-        let user = spawn
-            .isolation
-            .as_ref()
-            .map_or(0, |isolation| isolation.user);
         let occupant = Occupant {
             tenant,
-            user,
+            user: spawn.user(),
             overlay: spawn.overlay.as_str().into(),
         };
-        let sandbox = spawn
-            .sandbox()
-            .map(|sandbox| self.sandboxes.take(sandbox, occupant))
-            .transpose()?;
-        Ok(Confinement {
-            sandbox,
-            slot: self.slot(Limits::of(spawn))?,
-        })
+        let sandbox = match spawn.sandbox() {
+            Some(spec) => Some(self.sandboxes.take(spec, occupant)?),
+            None => None,
+        };
+
+        let slot = self.slot(Limits::of(spawn))?;
+        Ok(Confinement { sandbox, slot })
     }
 
     /// An empty cgroup with these limits, where they are enforced by one.
     pub fn slot(&self, limits: Limits) -> io::Result<Option<Arc<Slot>>> {
-        let slot = self
-            .cgroups
-            .as_ref()
-            .map_or(Ok(None), |cgroups| cgroups.slot(limits));
-        slot.map_err(|error| io::Error::new(error.kind(), format!("can't set its limits: {error}")))
+        let Some(cgroups) = &self.cgroups else {
+            return Ok(None);
+        };
+        cgroups
+            .slot(limits)
+            .map_err(|error| io::Error::new(error.kind(), format!("can't set its limits: {error}")))
     }
 
-    /// Reports the ends of tasks whose processes are gone, and calls `spawn` with the number of orders that wait then.
-    pub fn report_ends(&self, tasks: Vec<EndingTask>, spawn: impl FnOnce(usize)) {
-        let left: Vec<EndedTask> = tasks
+    /// Reports the ends of tasks whose processes are gone, and calls `start_orders` with the number of orders that wait then.
+    pub fn report_ends(&self, tasks: Vec<EndingTask>, start_orders: impl FnOnce(usize)) {
+        let ended: Vec<EndedTask> = tasks
             .into_iter()
             .map(|task| task.release(&self.streams, &self.sandboxes))
             .collect();
+
         let mut table = self.lock();
         let now = now();
-        let can_wait = left
+        let all_have_successors = ended
             .iter()
-            .all(|left| table.core.has_chain(left.key, SHORT_CHAIN))
-            && !left.is_empty();
-        left.into_iter().for_each(|left| table.ended(left, now));
+            .all(|task| table.core.has_chain(task.key, SHORT_CHAIN));
+        let report_can_wait = all_have_successors && !ended.is_empty();
+        for task in ended {
+            table.ended(task, now);
+        }
         let orders = table.core.orders();
         drop(table);
+
         // Spawning comes first: a processor without a task is worse than an end that is told a little later.
-        spawn(orders);
-        if can_wait {
+        start_orders(orders);
+        if report_can_wait {
             self.wake_soon()
         } else {
             self.wake()
@@ -205,17 +200,17 @@ impl Shared {
 
     /// Makes the main thread look at the table within [`MAX_SEND_DELAY`].
     pub fn wake_soon(&self) {
-        if !self.soon_set.swap(true, Ordering::SeqCst) {
-            let once = Itimerspec {
-                it_interval: Timespec {
-                    tv_sec: 0,
-                    tv_nsec: 0,
-                },
-                it_value: MAX_SEND_DELAY,
-            };
-            timerfd_settime(&self.soon, TimerfdTimerFlags::empty(), &once)
-                .expect("a timer that was made can be set");
+        let was_set = self.soon_set.swap(true, Ordering::SeqCst);
+        if was_set {
+            return;
         }
+
+        let once = Itimerspec {
+            it_interval: Timespec::default(),
+            it_value: MAX_SEND_DELAY,
+        };
+        timerfd_settime(&self.soon, TimerfdTimerFlags::empty(), &once)
+            .expect("a timer that was made can be set");
     }
 
     /// Clears the wake-up of [`Shared::wake`]; the caller must check the table afterwards.
@@ -250,30 +245,13 @@ impl Shared {
 
     /// The processes on whose streams there is something to read.
     pub fn readable_streams(&self) -> Vec<i32> {
-        let mut events = Vec::with_capacity(64);
-        let now = Timespec {
-            tv_sec: 0,
-            tv_nsec: 0,
-        };
-        // An interruption is harmless: the next call returns the events.
-        let _ = epoll::wait(&self.lent, spare_capacity(&mut events), Some(&now));
-        events
-            .iter()
-            .map(|event: &epoll::Event| event.data.u64() as i32)
-            .collect()
+        let events = ready_events(&self.lent);
+        events.iter().map(|event| event.data.u64() as i32).collect()
     }
 
     /// Drains the events of [`Shared::writable_inputs`]; each writable pipe fires once.
     pub fn clear_writable_inputs(&self) {
-        let mut events: Vec<epoll::Event> = Vec::with_capacity(64);
-        let _ = epoll::wait(
-            &*self.writable_inputs,
-            spare_capacity(&mut events),
-            Some(&Timespec {
-                tv_sec: 0,
-                tv_nsec: 0,
-            }),
-        );
+        ready_events(&self.writable_inputs);
     }
 
     /// A descriptor that is readable after [`Shared::wake_servers`].
@@ -290,4 +268,21 @@ impl Shared {
     pub fn servers_woken(&self) {
         let _ = rustix::io::read(&self.servers, &mut [0; 8]);
     }
+}
+
+fn new_eventfd() -> Result<OwnedFd, KeeperError> {
+    eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
+        .map_err(KeeperError::system("make an eventfd"))
+}
+
+fn new_epoll_set() -> Result<OwnedFd, KeeperError> {
+    epoll::create(epoll::CreateFlags::CLOEXEC).map_err(KeeperError::system("make an epoll set"))
+}
+
+/// The events of an epoll set that are ready now. An interruption is harmless: the next call returns the events.
+fn ready_events(set: &OwnedFd) -> Vec<epoll::Event> {
+    let mut events = Vec::with_capacity(MAX_EVENTS);
+    let no_wait = Timespec::default();
+    let _ = epoll::wait(set, spare_capacity(&mut events), Some(&no_wait));
+    events
 }

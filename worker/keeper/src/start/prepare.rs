@@ -3,11 +3,11 @@
 use std::{ffi::CString, os::raw::c_char, ptr};
 
 use bytes::Bytes;
-use worker_core::End;
 
 use crate::{
     isolation::{alias::Alias, user::Isolation},
     protocol::Spawn,
+    start::error::StartError,
 };
 
 /// The search path for a program without a slash when the task's environment has no PATH.
@@ -41,25 +41,26 @@ unsafe impl Send for Strings {}
 impl Strings {
     /// `None` if a string contains a zero byte.
     pub fn new(strings: &[impl AsRef<[u8]>]) -> Option<Strings> {
-        let strings = || strings.iter().map(AsRef::as_ref);
-        let mut owned = Vec::with_capacity(strings().map(|string| string.len() + 1).sum());
-        for string in strings() {
+        let length = strings.iter().map(|string| string.as_ref().len() + 1).sum();
+        let mut owned = Vec::with_capacity(length);
+        for string in strings {
+            let string = string.as_ref();
             if string.contains(&0) {
                 return None;
             }
             owned.extend_from_slice(string);
             owned.push(0);
         }
+
+        let mut pointers = Vec::with_capacity(strings.len() + 1);
         let mut next = owned.as_ptr();
-        let start = |string: &[u8]| {
-            let start = next;
-            next = next.wrapping_add(string.len() + 1);
-            start.cast()
-        };
-        Some(Strings {
-            pointers: strings().map(start).chain([ptr::null()]).collect(),
-            owned,
-        })
+        for string in strings {
+            pointers.push(next.cast());
+            next = next.wrapping_add(string.as_ref().len() + 1);
+        }
+        pointers.push(ptr::null());
+
+        Some(Strings { pointers, owned })
     }
 
     /// The first string, without its terminator; empty when there is none.
@@ -78,35 +79,38 @@ impl Strings {
 
 impl Prepared {
     /// Refuses what no system call could express.
-    pub fn new(spawn: &Spawn) -> Result<Prepared, (End, String)> {
+    pub fn new(spawn: &Spawn) -> Result<Prepared, StartError> {
         let Some(program) = spawn.argv.first().filter(|program| !program.is_empty()) else {
-            return Err((End::CommandNotFound, "the command is empty".into()));
+            return Err(StartError::not_found("the command is empty"));
         };
+
         let isolation = Isolation::of(spawn.isolation.as_ref());
-        if spawn
+        let has_sandbox_without_image = spawn
             .sandbox()
-            .is_some_and(|sandbox| sandbox.root.is_empty())
-            && !isolation.is_apart()
-        {
-            return Err((
-                End::NotStarted,
-                "a sandbox needs a user other than root".into(),
+            .is_some_and(|sandbox| sandbox.root.is_empty());
+        if has_sandbox_without_image && !isolation.is_apart() {
+            return Err(StartError::not_started(
+                "a sandbox needs a user other than root",
             ));
         }
+
+        let programs = programs(program, &spawn.env)?;
+        let arguments = Strings::new(&spawn.argv).ok_or_else(|| has_zero("an argument"))?;
+        let environment =
+            Strings::new(&spawn.env).ok_or_else(|| has_zero("an environment variable"))?;
+        let directory = string(spawn.directory.as_bytes(), "the directory")?;
+        let alias = Alias::of(spawn.isolation.as_ref()).map_err(|error| {
+            StartError::cannot_make("user namespace for the image's user", error)
+        })?;
+
         Ok(Prepared {
-            programs: programs(program, &spawn.env)?,
-            arguments: Strings::new(&spawn.argv).ok_or_else(|| has_zero("an argument"))?,
-            environment: Strings::new(&spawn.env)
-                .ok_or_else(|| has_zero("an environment variable"))?,
-            directory: string(spawn.directory.as_bytes(), "the directory")?,
+            programs,
+            arguments,
+            environment,
+            directory,
             isolation,
+            alias,
             has_terminal: false,
-            alias: Alias::of(spawn.isolation.as_ref()).map_err(|error| {
-                (
-                    End::NotStarted,
-                    format!("cannot make a user namespace for the image's user: {error}"),
-                )
-            })?,
         })
     }
 
@@ -117,37 +121,33 @@ impl Prepared {
 }
 
 /// The files that `program` may be: itself if it has a slash, else one in each directory of the task's PATH.
-fn programs(program: &[u8], environment: &[Bytes]) -> Result<Vec<CString>, (End, String)> {
+fn programs(program: &[u8], environment: &[Bytes]) -> Result<Vec<CString>, StartError> {
     if program.contains(&b'/') {
         return Ok(vec![string(program, "the command")?]);
     }
-    let path = environment
+
+    let last_path = environment
         .iter()
         .rev()
-        .find_map(|entry| entry.strip_prefix(b"PATH="))
-        .unwrap_or(DEFAULT_PATH);
-    path.split(|byte| *byte == b':')
-        .map(|directory| {
-            // POSIX: an empty element is the working directory.
-            let directory = if directory.is_empty() {
-                b"."
-            } else {
-                directory
-            };
-            string(&[directory, b"/", program].concat(), "the command")
-        })
-        .collect()
+        .find_map(|entry| entry.strip_prefix(b"PATH="));
+    let path = last_path.unwrap_or(DEFAULT_PATH);
+
+    let mut candidates = Vec::new();
+    for element in path.split(|byte| *byte == b':') {
+        // POSIX: an empty element is the working directory.
+        let directory = if element.is_empty() { b"." } else { element };
+        let candidate = [directory, b"/", program].concat();
+        candidates.push(string(&candidate, "the command")?);
+    }
+    Ok(candidates)
 }
 
-fn string(bytes: &[u8], what: &str) -> Result<CString, (End, String)> {
+fn string(bytes: &[u8], what: &str) -> Result<CString, StartError> {
     CString::new(bytes).map_err(|_| has_zero(what))
 }
 
-fn has_zero(what: &str) -> (End, String) {
-    (
-        End::CommandNotExecutable,
-        format!("{what} contains a zero byte"),
-    )
+fn has_zero(what: &str) -> StartError {
+    StartError::not_executable(format!("{what} contains a zero byte"))
 }
 
 #[cfg(test)]

@@ -8,15 +8,21 @@
 use std::{
     ffi::CStr,
     io,
-    os::raw::{c_char, c_int, c_void},
+    os::{
+        fd::RawFd,
+        raw::{c_char, c_int, c_void},
+    },
     ptr,
 };
 
-use worker_core::End;
+use libc::{STDERR_FILENO, STDIN_FILENO, STDOUT_FILENO};
 
 use crate::{
     fork_servers::CONTROL,
-    start::{interpreter, prepare::Prepared},
+    start::{
+        error::{SpawnStep, StartError},
+        prepare::Prepared,
+    },
     system::{descriptors, task_tag::TaskTag},
 };
 
@@ -71,192 +77,208 @@ impl Drop for Stack {
     }
 }
 
+/// The keeper's descriptors that a new process gets.
+#[derive(Clone, Copy)]
+pub(crate) struct ChildFiles {
+    /// `None`: the process reads from `/dev/null`.
+    pub stdin: Option<RawFd>,
+    pub stdout: RawFd,
+    pub stderr: RawFd,
+    /// A fork server's socket, which becomes its descriptor [`CONTROL`].
+    pub control: Option<RawFd>,
+}
+
 /// The outcome of a clone: there is a process to reap in either case.
 pub(crate) struct Spawned {
     pub pid: i32,
     /// The reason why the program could not be executed; the process has then exited.
-    pub failure: Option<(End, String)>,
+    pub failure: Option<StartError>,
 }
 
 /// Makes a process and returns when its program is loaded, or could not be.
 ///
-/// The process reads from `inlet` or `/dev/null`, writes standard output and standard error to `outlets`, and moves
-/// itself into `cgroups`; `control` becomes its descriptor [`crate::fork_servers::CONTROL`]. Without a tag it becomes a
-/// subreaper. Fails if no process was created. All signals must be blocked in the calling thread, which must outlive
-/// the process.
+/// The process moves itself into `cgroups`. Without a tag it becomes a subreaper. Fails if no process was created. All
+/// signals must be blocked in the calling thread, which must outlive the process.
 pub(crate) fn spawn(
     prepared: &Prepared,
-    inlet: Option<c_int>,
-    outlets: [c_int; 2],
+    files: ChildFiles,
     tag: Option<TaskTag>,
-    cgroups: &[c_int],
-    control: Option<c_int>,
+    cgroups: &[RawFd],
     stack: &mut Stack,
 ) -> io::Result<Spawned> {
-    let parent = prepared.isolation.keeper();
-    let files = descriptors::limit();
-    let mut birth = ChildSetup {
+    let mut setup = ChildSetup {
         prepared,
-        inlet,
-        outlets,
+        files,
         tag,
         cgroups,
-        control,
-        parent,
-        files,
+        parent: prepared.isolation.keeper(),
+        open_files_limit: descriptors::limit(),
         failed: None,
     };
-    // SAFETY: the new process runs `be_born` on a stack of its own, in our memory, while this thread waits: so
-    // `birth` outlives its use. `be_born` makes only system calls and touches nothing but `birth` and
+
+    // SAFETY: the new process runs `child_main` on a stack of its own, in our memory, while this thread waits: so
+    // `setup` outlives its use. `child_main` makes only system calls and touches nothing but `setup` and
     // its stack. CLONE_SIGHAND is absent: what it does to signals is its own.
     let pid = unsafe {
         libc::clone(
-            be_born,
+            child_main,
             stack.top(),
             libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD,
-            ptr::from_mut(&mut birth).cast(),
+            ptr::from_mut(&mut setup).cast(),
         )
     };
     if pid < 0 {
         return Err(io::Error::last_os_error());
     }
+
     // SAFETY: written by the new process, behind the compiler's back, before this thread went on.
-    let failed = unsafe { ptr::read_volatile(&birth.failed) };
-    Ok(Spawned {
-        pid,
-        failure: failed.map(|(step, errno)| {
-            let command = String::from_utf8_lossy(prepared.command());
-            explain(&command, &prepared.directory.to_string_lossy(), step, errno)
-        }),
-    })
+    let failed = unsafe { ptr::read_volatile(&setup.failed) };
+    let failure = failed.map(|FailedStep { step, errno }| {
+        let command = String::from_utf8_lossy(prepared.command());
+        let directory = prepared.directory.to_string_lossy();
+        StartError::of_step(&command, &directory, step, errno)
+    });
+    Ok(Spawned { pid, failure })
 }
 
+/// The arguments of a new process, and the place where it leaves its failure for the keeper.
 struct ChildSetup<'a> {
     prepared: &'a Prepared,
-    inlet: Option<c_int>,
-    outlets: [c_int; 2],
+    files: ChildFiles,
     tag: Option<TaskTag>,
-    cgroups: &'a [c_int],
-    control: Option<c_int>,
+    cgroups: &'a [RawFd],
+    /// The keeper's process id, as the new process sees it.
     parent: i32,
-    files: Option<&'a libc::rlimit>,
-    failed: Option<(SpawnStep, c_int)>,
+    open_files_limit: Option<&'a libc::rlimit>,
+    failed: Option<FailedStep>,
 }
 
-/// The steps between clone and exec, for saying which one failed.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum SpawnStep {
-    Group,
-    Cgroup,
-    Orphaned,
-    Mark,
-    Stdin,
-    Stdout,
-    Stderr,
-    Control,
-    Room,
-    Directory,
-    Signals,
-    Program,
+#[derive(Clone, Copy)]
+struct FailedStep {
+    step: SpawnStep,
+    errno: c_int,
 }
 
-/// The child's entry point, in the keeper's memory. It execs or exits, and never returns.
-extern "C" fn be_born(birth: *mut c_void) -> c_int {
+/// The child's entry point. It execs or exits, and never returns.
+///
+/// The child runs in the keeper's memory. This function and all that it calls must neither allocate nor take a lock.
+extern "C" fn child_main(setup: *mut c_void) -> c_int {
     // SAFETY: `spawn` passes a pointer to its `ChildSetup` and waits until this process no longer uses it.
     unsafe {
-        let birth = &mut *birth.cast::<ChildSetup<'_>>();
-        let failed = prepare_and_run(birth);
-        ptr::write_volatile(&mut birth.failed, Some(failed));
+        let setup = &mut *setup.cast::<ChildSetup<'_>>();
+        let failed = match set_up(setup) {
+            Ok(()) => FailedStep {
+                step: SpawnStep::Program,
+                errno: execute(setup.prepared),
+            },
+            Err(failed) => failed,
+        };
+        ptr::write_volatile(&mut setup.failed, Some(failed));
         libc::_exit(127)
     }
 }
 
-/// Returns only when a step failed.
+/// Gives the new process all that its program inherits. The order of the steps matters.
 ///
 /// # Safety
 ///
-/// Runs in a process that shares its parent's memory: system calls only.
-unsafe fn prepare_and_run(birth: &ChildSetup<'_>) -> (SpawnStep, c_int) {
-    let prepared = birth.prepared;
-    // SAFETY: system calls on valid, null-terminated strings; the signal set is initialised by sigemptyset.
+/// Runs in a process that shares its parent's memory: system calls only. The same holds for the unsafe functions below.
+unsafe fn set_up(setup: &ChildSetup<'_>) -> Result<(), FailedStep> {
+    let prepared = setup.prepared;
+
+    // SAFETY: the caller is such a process, and the directory is a null-terminated string.
     unsafe {
-        let leads = match prepared.has_terminal {
-            true => libc::setsid() >= 0 && libc::ioctl(birth.outlets[0], libc::TIOCSCTTY, 0) == 0,
-            false => libc::setpgid(0, 0) == 0,
-        };
-        if !leads {
-            return (SpawnStep::Group, errno());
-        }
-        if !bind_to(birth.parent) {
-            return (SpawnStep::Orphaned, errno());
-        }
-        let tagged = match birth.tag {
-            Some(tag) => tag.put_on(0),
-            None => libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0,
-        };
-        if !tagged {
-            return (SpawnStep::Mark, errno());
-        }
-        if birth
-            .cgroups
-            .iter()
-            .any(|file| libc::write(*file, b"0".as_ptr().cast(), 1) != 1)
-        {
-            return (SpawnStep::Cgroup, errno());
-        }
-        if let Some(inlet) = birth.inlet
-            && libc::dup2(inlet, libc::STDIN_FILENO) < 0
-        {
-            return (SpawnStep::Stdin, errno());
-        }
-        if libc::dup2(birth.outlets[0], libc::STDOUT_FILENO) < 0 {
-            return (SpawnStep::Stdout, errno());
-        }
-        if libc::dup2(birth.outlets[1], libc::STDERR_FILENO) < 0 {
-            return (SpawnStep::Stderr, errno());
-        }
-        if let Some(control) = birth.control
-            && !hand_down(control, CONTROL)
-        {
-            return (SpawnStep::Control, errno());
-        }
+        check(SpawnStep::Group, lead_new_group(setup))?;
+        check(SpawnStep::Orphaned, die_with(setup.parent))?;
+        check(SpawnStep::Mark, tag_or_become_subreaper(setup.tag))?;
+        check(SpawnStep::Cgroup, enter_cgroups(setup.cgroups))?;
+        redirect(setup.files)?;
+
         // Privileges are dropped after the steps that need them, and before any path from the task is touched.
-        if !prepared.isolation.enter(prepared.alias.as_ref()) {
-            return (SpawnStep::Room, errno());
-        }
+        let is_isolated = prepared.isolation.enter(prepared.alias.as_ref());
+        check(SpawnStep::Room, is_isolated)?;
         // Changing the user clears the parent-death signal.
-        if !bind_to(birth.parent) {
-            return (SpawnStep::Orphaned, errno());
-        }
-        // Closing descriptors at exec is too late: a directory or a program below `/proc/self/fd` would reach the keeper's
-        // open folders, those of other sandboxes among them. Every kernel that can build a sandbox has this call.
-        let last_own = if birth.control.is_some() {
-            CONTROL
-        } else {
-            libc::STDERR_FILENO
-        };
-        libc::syscall(libc::SYS_close_range, last_own + 1, libc::c_uint::MAX, 0);
-        if libc::chdir(prepared.directory.as_ptr()) != 0 {
-            return (SpawnStep::Directory, errno());
-        }
-        // Handled signals become default by themselves at exec, and the keeper ignores none.
-        let mut none = std::mem::MaybeUninit::uninit();
-        libc::sigemptyset(none.as_mut_ptr());
-        if libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), ptr::null_mut()) != 0 {
-            return (SpawnStep::Signals, errno());
-        }
-        if let Some(files) = birth.files {
+        check(SpawnStep::Orphaned, die_with(setup.parent))?;
+
+        close_other_files(setup.files);
+        let is_in_directory = libc::chdir(prepared.directory.as_ptr()) == 0;
+        check(SpawnStep::Directory, is_in_directory)?;
+        check(SpawnStep::Signals, unblock_signals())?;
+
+        if let Some(limit) = setup.open_files_limit {
             // The child shares memory with the keeper, but not limits. A failure only leaves the limit higher.
-            libc::setrlimit(libc::RLIMIT_NOFILE, files);
+            libc::setrlimit(libc::RLIMIT_NOFILE, limit);
         }
-        (SpawnStep::Program, execute(prepared))
+    }
+    Ok(())
+}
+
+/// Fails with the present `errno` unless the step has succeeded.
+fn check(step: SpawnStep, has_succeeded: bool) -> Result<(), FailedStep> {
+    if has_succeeded {
+        Ok(())
+    } else {
+        Err(FailedStep {
+            step,
+            errno: errno(),
+        })
+    }
+}
+
+/// Starts a process group, or with a terminal a session that the terminal controls.
+unsafe fn lead_new_group(setup: &ChildSetup<'_>) -> bool {
+    // SAFETY: plain numbers.
+    unsafe {
+        if setup.prepared.has_terminal {
+            libc::setsid() >= 0 && libc::ioctl(setup.files.stdout, libc::TIOCSCTTY, 0) == 0
+        } else {
+            libc::setpgid(0, 0) == 0
+        }
     }
 }
 
 /// Sets the parent-death signal; false if that fails or the parent has died already.
-unsafe fn bind_to(parent: c_int) -> bool {
+unsafe fn die_with(parent: c_int) -> bool {
     // SAFETY: plain numbers.
     unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) == 0 && libc::getppid() == parent }
+}
+
+unsafe fn tag_or_become_subreaper(tag: Option<TaskTag>) -> bool {
+    match tag {
+        Some(tag) => tag.put_on(0),
+        // SAFETY: plain numbers.
+        None => unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0 },
+    }
+}
+
+/// A process that writes `0` to the member list of a cgroup moves itself there.
+unsafe fn enter_cgroups(member_lists: &[RawFd]) -> bool {
+    // SAFETY: a buffer of the length given.
+    member_lists
+        .iter()
+        .all(|file| unsafe { libc::write(*file, b"0".as_ptr().cast(), 1) == 1 })
+}
+
+/// Puts the files at the descriptor numbers where the program expects them.
+unsafe fn redirect(files: ChildFiles) -> Result<(), FailedStep> {
+    // SAFETY: plain numbers.
+    unsafe {
+        if let Some(stdin) = files.stdin {
+            check(SpawnStep::Stdin, libc::dup2(stdin, STDIN_FILENO) >= 0)?;
+        }
+        check(
+            SpawnStep::Stdout,
+            libc::dup2(files.stdout, STDOUT_FILENO) >= 0,
+        )?;
+        check(
+            SpawnStep::Stderr,
+            libc::dup2(files.stderr, STDERR_FILENO) >= 0,
+        )?;
+        if let Some(control) = files.control {
+            check(SpawnStep::Control, hand_down(control, CONTROL))?;
+        }
+    }
+    Ok(())
 }
 
 /// Gives the program a descriptor under this number.
@@ -271,20 +293,47 @@ unsafe fn hand_down(file: c_int, number: c_int) -> bool {
     }
 }
 
+/// Closes all descriptors above those that [`redirect`] has set.
+///
+/// Closing them at exec is too late: a directory or a program below `/proc/self/fd` would reach the keeper's open
+/// folders, those of other sandboxes among them. Every kernel that can build a sandbox has this call.
+unsafe fn close_other_files(files: ChildFiles) {
+    let last_kept = if files.control.is_some() {
+        CONTROL
+    } else {
+        STDERR_FILENO
+    };
+    // SAFETY: plain numbers. The child has a descriptor table of its own.
+    unsafe { libc::syscall(libc::SYS_close_range, last_kept + 1, libc::c_uint::MAX, 0) };
+}
+
+/// Only the mask needs a reset: handled signals become default at exec, and the keeper ignores none.
+unsafe fn unblock_signals() -> bool {
+    let mut none = std::mem::MaybeUninit::uninit();
+    // SAFETY: the set is initialised by sigemptyset.
+    unsafe {
+        libc::sigemptyset(none.as_mut_ptr());
+        libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), ptr::null_mut()) == 0
+    }
+}
+
 /// Executes the first candidate that loads, as execvp does. Returns the error number if none does.
 unsafe fn execute(prepared: &Prepared) -> c_int {
     let arguments = prepared.arguments.pointers();
     let environment = prepared.environment.pointers();
     let is_path = prepared.command().contains(&b'/');
-    let mut forbidden = false;
+
+    let mut failure = libc::ENOENT;
     for program in &prepared.programs {
         // SAFETY: null-terminated arrays of null-terminated strings.
         unsafe { libc::execve(program.as_ptr(), arguments.as_ptr(), environment.as_ptr()) };
+
         match errno() {
             // A folder of the PATH that the task's user can't search holds no program, as in a shell.
-            // SAFETY: a null-terminated path.
             libc::EACCES => {
-                forbidden |= is_path || unsafe { libc::access(program.as_ptr(), libc::F_OK) } == 0
+                if is_path || exists(program) {
+                    failure = libc::EACCES;
+                }
             }
             libc::ENOENT | libc::ENOTDIR | libc::ESTALE | libc::ENODEV | libc::ETIMEDOUT => {}
             // SAFETY: as this function.
@@ -292,11 +341,12 @@ unsafe fn execute(prepared: &Prepared) -> c_int {
             other => return other,
         }
     }
-    if forbidden {
-        libc::EACCES
-    } else {
-        libc::ENOENT
-    }
+    failure
+}
+
+fn exists(path: &CStr) -> bool {
+    // SAFETY: a null-terminated path.
+    unsafe { libc::access(path.as_ptr(), libc::F_OK) == 0 }
 }
 
 /// An executable text without an interpreter line is a script of `/bin/sh`; anything else is not executable.
@@ -305,77 +355,37 @@ unsafe fn execute_by_shell(
     arguments: &[*const c_char],
     environment: &[*const c_char],
 ) -> c_int {
-    let mut start = [0u8; SNIFFED];
-    // SAFETY: a valid path, and a buffer of the length given.
-    let length = unsafe {
-        let file = libc::open(program.as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC);
-        libc::read(file, start.as_mut_ptr().cast(), SNIFFED)
-    };
-    // Not readable but executable: the shell will say so. A zero byte within the first line: no text.
-    let start = &start[..usize::try_from(length).unwrap_or(0)];
-    let line = start
-        .iter()
-        .position(|byte| *byte == b'\n')
-        .unwrap_or(start.len());
-    if start[..line].contains(&0) || arguments.len() > MAX_SCRIPT_ARGUMENTS {
+    if is_binary(program) || arguments.len() > MAX_SCRIPT_ARGUMENTS {
         return libc::ENOEXEC;
     }
+
     // `arguments` ends in null and begins with the name that the script's own path replaces.
     let mut shell = [ptr::null::<c_char>(); MAX_SCRIPT_ARGUMENTS + 2];
     shell[0] = c"/bin/sh".as_ptr();
     shell[1] = program.as_ptr();
     let rest = &arguments[1..];
     shell[2..2 + rest.len()].copy_from_slice(rest);
+
     // SAFETY: `shell` is null-terminated, since `rest` is.
     unsafe { libc::execve(shell[0], shell.as_ptr(), environment.as_ptr()) };
     errno()
 }
 
+/// Whether a file has a zero byte in its first line. An unreadable file counts as text, so that the shell reports it.
+fn is_binary(program: &CStr) -> bool {
+    let mut buffer = [0u8; SNIFFED];
+    // SAFETY: a valid path, and a buffer of the length given. Exec or exit closes the file.
+    let length = unsafe {
+        let file = libc::open(program.as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC);
+        libc::read(file, buffer.as_mut_ptr().cast(), SNIFFED)
+    };
+
+    let start = &buffer[..usize::try_from(length).unwrap_or(0)];
+    let mut first_line = start.iter().take_while(|byte| **byte != b'\n');
+    first_line.any(|byte| *byte == 0)
+}
+
 fn errno() -> c_int {
     // SAFETY: the thread's own errno; a process in the making shares that of the thread that waits for it.
     unsafe { *libc::__errno_location() }
-}
-
-/// Turns a failed step into the end and the message that the agent gets.
-pub(crate) fn explain(
-    command: &str,
-    directory: &str,
-    step: SpawnStep,
-    errno: c_int,
-) -> (End, String) {
-    let reason = io::Error::from_raw_os_error(errno);
-    let of_machine = matches!(
-        errno,
-        libc::ENOMEM | libc::EAGAIN | libc::EMFILE | libc::ENFILE | libc::EIO
-    );
-    match step {
-        SpawnStep::Program if of_machine => (
-            End::NotStarted,
-            format!("cannot load `{command}`: {reason}"),
-        ),
-        SpawnStep::Program
-            if matches!(
-                errno,
-                libc::ENOENT | libc::ENOTDIR | libc::ELOOP | libc::ENAMETOOLONG
-            ) =>
-        {
-            let missing = interpreter::missing(command, directory);
-            (
-                End::CommandNotFound,
-                missing.unwrap_or_else(|| format!("`{command}` was not found")),
-            )
-        }
-        SpawnStep::Program => (
-            End::CommandNotExecutable,
-            format!("`{command}` cannot be executed: {reason}"),
-        ),
-        SpawnStep::Directory if !of_machine => (
-            End::CommandNotExecutable,
-            format!("cannot change to directory `{directory}`: {reason}"),
-        ),
-        step => (
-            End::NotStarted,
-            format!("cannot prepare the process ({step:?}): {reason}"),
-        ),
-    }
 }

@@ -4,40 +4,51 @@
 //! a few percent of a tiny task.
 
 use std::{
-    fmt::Display,
     io,
     sync::{Arc, MutexGuard},
 };
 
-use worker_core::{End, Key};
+use worker_core::Key;
 
 use crate::{
     fork_servers::{self, AssignedSpare, Spare},
     isolation::{
         cgroup::Limits,
-        sandbox::{Tenant, VolumeError},
+        sandbox::{Sandbox, Tenant, VolumeError},
     },
     keeper::shared::Shared,
     protocol::Spawn,
     start::{
+        error::StartError,
         prepare::Prepared,
-        spawn::{Spawned, Stack},
+        spawn::{ChildFiles, Spawned, Stack},
     },
     stdio::{input::Input, streams::Written},
     system::{clock::now, process, signals, usage::Usage},
     table::{ProcessTable, RunningProcess, SpawnRequest, SpawnResult},
 };
 
+/// A task for which all is ready but the clone.
+struct PreparedTask {
+    prepared: Prepared,
+    running: RunningProcess,
+    /// The task's process, if a fork server has supplied it. No clone is needed then.
+    forked: Option<AssignedSpare>,
+}
+
 /// Works for as long as the keeper lives: the processes made here die with this very thread.
 pub(crate) fn run(shared: &Arc<Shared>, mut stack: Stack) -> ! {
     signals::block_all();
+
     let mut table = shared.lock();
     loop {
-        if let Some(tried) = table.handed_back.pop() {
-            enter(shared, table, tried, None);
-        } else if let Some(order) = table.next_order(now()) {
+        if let Some(result) = table.handed_back.pop() {
+            record(shared, table, result, None);
+            table = shared.lock();
+        } else if let Some(request) = table.next_order(now()) {
             drop(table);
-            make(shared, Some(&mut stack), order);
+            start_task(shared, Some(&mut stack), request);
+            table = shared.lock();
         } else {
             if table.has_unsent() {
                 shared.wake_soon();
@@ -46,162 +57,189 @@ pub(crate) fn run(shared: &Arc<Shared>, mut stack: Stack) -> ! {
                 .ordered
                 .wait(table)
                 .expect("a panic ends the process");
-            continue;
         }
-        table = shared.lock();
     }
 }
 
-/// Has the waiting orders made. The caller, who must block all signals, passes the first to an idle sandbox itself where that
-/// involves no waiting.
+/// Starts the first waiting order on this thread if that involves no waiting, and wakes spawning threads for the others.
+/// The caller must block all signals.
 pub(crate) fn dispatch(shared: &Arc<Shared>) {
-    let is_quick = |spawn: &Spawn| {
-        spawn.fork_server.is_empty()
-            && !Limits::of(spawn).need_new_group()
-            && spawn
-                .isolation
-                .as_ref()
-                .is_some_and(|isolation| isolation.alias.is_none())
-            && spawn
-                .sandbox()
-                .is_some_and(|sandbox| shared.sandboxes.has_idle(sandbox))
-    };
     let mut table = shared.lock();
-    let quick = if table.core.peek_order().is_some_and(is_quick) {
+    let first = table.core.peek_order();
+    let quick_request = if first.is_some_and(|spawn| starts_without_waiting(shared, spawn)) {
         table.next_order(now())
     } else {
         None
     };
-    let others = table.core.orders();
+    let other_orders = table.core.orders();
     drop(table);
-    if let Some(order) = quick {
-        make(shared, None, order);
+
+    if let Some(request) = quick_request {
+        start_task(shared, None, request);
     }
-    shared.wake_spawners(others);
+    shared.wake_spawners(other_orders);
 }
 
-/// `stack` is needed for an order without a sandbox.
-fn make(
-    shared: &Arc<Shared>,
-    stack: Option<&mut Stack>,
-    SpawnRequest { key, spawn, number }: SpawnRequest,
-) {
-    let (prepared, running, forked) = match prepare(shared, spawn) {
-        Ok(ready) => ready,
-        Err(failure) => return give_up(shared, key, number, failure),
+/// Whether an idle sandbox can take the order as it is: without a fork server, a new cgroup or a user namespace.
+fn starts_without_waiting(shared: &Shared, spawn: &Spawn) -> bool {
+    if !spawn.fork_server.is_empty() || Limits::of(spawn).need_new_group() {
+        return false;
+    }
+    let Some(isolation) = &spawn.isolation else {
+        return false;
     };
-    if let Some(lent) = &forked {
+    let Some(sandbox) = &isolation.sandbox else {
+        return false;
+    };
+    isolation.alias.is_none() && shared.sandboxes.has_idle(sandbox)
+}
+
+/// Gets a task its process: from a fork server, from the thread of its sandbox, or by a clone on this thread. Only the
+/// last needs `stack`.
+fn start_task(shared: &Arc<Shared>, stack: Option<&mut Stack>, request: SpawnRequest) {
+    let SpawnRequest { key, spawn, number } = request;
+    let PreparedTask {
+        prepared,
+        running,
+        forked,
+    } = match prepare(shared, spawn) {
+        Ok(task) => task,
+        Err(error) => return give_up(shared, key, number, error),
+    };
+
+    if let Some(spare) = &forked {
         let spawned = Ok(Spawned {
-            pid: lent.pid(),
+            pid: spare.pid(),
             failure: None,
         });
-        return enter(
-            shared,
-            shared.lock(),
-            SpawnResult {
-                key,
-                number,
-                spawned,
-                running,
-            },
-            forked,
-        );
-    }
-    let inlet = running.input.as_ref().and_then(Input::descriptor);
-    let spawn = running.confinement.spawning(
-        prepared,
-        inlet,
-        running.written.descriptors(),
-        running.tag,
-        None,
-    );
-    let Some(sandbox) = running.confinement.sandbox.clone() else {
-        let spawned = spawn(stack.expect("only spawning threads take orders without a sandbox"));
-        return enter(
-            shared,
-            shared.lock(),
-            SpawnResult {
-                key,
-                number,
-                spawned,
-                running,
-            },
-            None,
-        );
-    };
-    let shared = Arc::clone(shared);
-    sandbox.begin(move |stack| {
-        let tried = SpawnResult {
+        let result = SpawnResult {
             key,
             number,
-            spawned: spawn(stack),
+            spawned,
             running,
         };
-        let mut table = shared.lock();
+        return record(shared, shared.lock(), result, forked);
+    }
+
+    let sandbox = running.confinement.sandbox.clone();
+    let make_process = running
+        .confinement
+        .spawning(prepared, child_files(&running), running.tag);
+    let make_result = move |stack: &mut Stack| SpawnResult {
+        key,
+        number,
+        spawned: make_process(stack),
+        running,
+    };
+
+    match &sandbox {
+        Some(sandbox) => spawn_in_sandbox(shared, sandbox, make_result),
+        None => {
+            let stack = stack.expect("only spawning threads take orders without a sandbox");
+            let result = make_result(stack);
+            record(shared, shared.lock(), result, None);
+        }
+    }
+}
+
+fn child_files(running: &RunningProcess) -> ChildFiles {
+    let [stdout, stderr] = running.written.descriptors();
+    ChildFiles {
+        stdin: running.input.as_ref().and_then(Input::descriptor),
+        stdout,
+        stderr,
+        control: None,
+    }
+}
+
+/// Has the sandbox's thread run `spawn` and record its result. Doesn't wait for that.
+fn spawn_in_sandbox(
+    shared: &Arc<Shared>,
+    sandbox: &Sandbox,
+    spawn: impl FnOnce(&mut Stack) -> SpawnResult + Send + 'static,
+) {
+    let shared = Arc::clone(shared);
+    sandbox.begin(move |stack| {
+        let result = spawn(stack);
+
         // This thread sees the sandbox's files and `/proc`. Cleaning up and signalling need the machine's.
-        if tried.spawned.is_err() || table.core.signal(&key).is_some() {
-            table.handed_back.push(tried);
+        let mut table = shared.lock();
+        let needs_other_thread =
+            result.spawned.is_err() || table.core.signal(&result.key).is_some();
+        if needs_other_thread {
+            table.handed_back.push(result);
             shared.wake_spawners(1);
         } else {
-            enter(&shared, table, tried, None);
+            record(&shared, table, result, None);
         }
     });
 }
 
-/// Prepares a task's start, and takes its process from a fork server if one offers it.
-fn prepare(
-    shared: &Shared,
-    mut spawn: Spawn,
-) -> Result<(Prepared, RunningProcess, Option<AssignedSpare>), (End, String)> {
+/// Makes a task's pipes. Then takes its process from a fork server if one offers it, or else gets it a tag, a sandbox
+/// and a cgroup.
+fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<PreparedTask, StartError> {
     let prepared = Prepared::new(&spawn)?;
-    let input = spawn
-        .takes_input
-        .then(|| Input::new(Arc::clone(&shared.writable_inputs), &prepared.isolation));
-    let input = input
-        .transpose()
-        .map_err(|error| cannot_make("pipe", error))?;
+
+    let input = if spawn.takes_input {
+        let input = Input::new(Arc::clone(&shared.writable_inputs), &prepared.isolation)
+            .map_err(|error| StartError::cannot_make("pipe", error))?;
+        Some(input)
+    } else {
+        None
+    };
     let written = shared
         .streams
         .open(&spawn, &prepared.isolation)
-        .map_err(|error| cannot_make("pipe", error))?;
-    let forked = fork(shared, &spawn, &written);
-    let (tag, confinement) = match &forked {
-        Some(lent) => (lent.tag(), Ok(lent.confinement().clone())),
-        None => (shared.next_tag(), shared.confinement(&spawn, Tenant::Task)),
+        .map_err(|error| StartError::cannot_make("pipe", error))?;
+
+    let forked = take_forked_process(shared, &spawn, &written);
+    let tag = match &forked {
+        Some(spare) => spare.tag(),
+        None => shared.next_tag(),
     };
-    match confinement {
-        Ok(confinement) => {
-            let disk = spawn.disk.take().map(Arc::new);
-            let memory_mib = spawn.memory_mib;
-            let running = RunningProcess {
-                confinement,
-                disk,
-                verdict: None,
-                input,
-                written,
-                tag,
-                memory_mib,
-                spawn,
-                visits: None,
-                reaped: Usage::default(),
-            };
-            Ok((prepared, running, forked))
-        }
-        Err(error) => {
-            shared.streams.close(written);
-            Err(match error.downcast::<VolumeError>() {
-                Ok(refused) => (End::CommandNotExecutable, refused.to_string()),
-                Err(error) => cannot_make("process", error),
-            })
-        }
+    let confinement = match &forked {
+        Some(spare) => spare.confinement().clone(),
+        None => match shared.confinement(&spawn, Tenant::Task) {
+            Ok(confinement) => confinement,
+            Err(error) => {
+                shared.streams.close(written);
+                return Err(confinement_error(error));
+            }
+        },
+    };
+
+    let running = RunningProcess {
+        confinement,
+        disk: spawn.disk.take().map(Arc::new),
+        verdict: None,
+        input,
+        written,
+        tag,
+        memory_mib: spawn.memory_mib,
+        spawn,
+        visits: None,
+        reaped: Usage::default(),
+    };
+    Ok(PreparedTask {
+        prepared,
+        running,
+        forked,
+    })
+}
+
+/// A refused mount is the job's fault; any other failure is the machine's.
+fn confinement_error(error: io::Error) -> StartError {
+    match error.downcast::<VolumeError>() {
+        Ok(refused) => StartError::not_executable(refused.to_string()),
+        Err(error) => StartError::cannot_make("process", error),
     }
 }
 
-/// Enters the outcome of a spawn in the table.
-fn enter(
+/// Records the outcome of a spawn in the table, and unlocks it.
+fn record(
     shared: &Shared,
     mut table: MutexGuard<'_, ProcessTable>,
-    tried: SpawnResult,
+    result: SpawnResult,
     forked: Option<AssignedSpare>,
 ) {
     let SpawnResult {
@@ -209,93 +247,102 @@ fn enter(
         number,
         spawned,
         running,
-    } = tried;
-    match spawned {
-        Ok(spawned) => {
-            if running.memory_mib > 0 {
-                shared.to_watch.notify_one();
-            }
-            table.insert_process(key, spawned, running, now());
-            if let Some(lent) = forked.filter(|lent| shared.listen_to(lent).is_ok()) {
-                table.servers.lend(lent);
-            }
-            finish(shared, table, number);
-        }
+    } = result;
+    let spawned = match spawned {
+        Ok(spawned) => spawned,
         Err(error) => {
             drop(table);
             shared.streams.close(running.written);
-            give_up(shared, key, number, cannot_make("process", error));
+            return give_up(
+                shared,
+                key,
+                number,
+                StartError::cannot_make("process", error),
+            );
         }
+    };
+
+    if running.memory_mib > 0 {
+        shared.to_watch.notify_one();
     }
+    table.insert_process(key, spawned, running, now());
+    if let Some(spare) = forked
+        && shared.listen_to(&spare).is_ok()
+    {
+        table.servers.lend(spare);
+    }
+
+    finish(shared, table, number);
 }
 
 /// Ends a task that got no process.
-fn give_up(shared: &Shared, key: Key, number: u64, (end, detail): (End, String)) {
+fn give_up(shared: &Shared, key: Key, number: u64, error: StartError) {
     let mut table = shared.lock();
-    table.decide(|core| core.not_made(key, end, detail, now()));
+    table.decide(|core| core.not_made(key, error.end, error.detail, now()));
+
     // The task that was ordered behind this one may start now.
     shared.wake_spawners(table.core.orders());
     finish(shared, table, number);
 }
 
+/// Ends a spawn and unlocks the table. The reaper may be waiting for that, and the main thread has a message to send.
 fn finish(shared: &Shared, mut table: MutexGuard<'_, ProcessTable>, number: u64) {
     table.end_spawn(number);
     drop(table);
+
     shared.entered.notify_all();
     shared.wake_soon();
 }
 
-fn cannot_make(what: &str, error: impl Display) -> (End, String) {
-    (End::NotStarted, format!("cannot make a {what}: {error}"))
+/// The process from the fork server that the order names, if it has one that can take the task.
+fn take_forked_process(shared: &Shared, spawn: &Spawn, written: &Written) -> Option<AssignedSpare> {
+    let mut spare = fork_servers::spare(shared, spawn)?;
+
+    let confined = confine_spare(shared, &mut spare, spawn);
+    // A spare that was killed earlier would be reported as a killed task.
+    if process::has_ended(spare.pid) || confined.is_err() {
+        discard_spare(shared, spare);
+        return None;
+    }
+
+    match spare.become_task(spawn, written.paths()) {
+        Ok(assigned) => Some(assigned),
+        Err(spare) => {
+            discard_spare(shared, spare);
+            None
+        }
+    }
 }
 
-/// The process from the fork server that the order names, if it has one.
-fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<AssignedSpare> {
-    let mut spare = fork_servers::spare(shared, wanted)?;
-    let admitted = limit(shared, &mut spare, Limits::of(wanted)).and_then(|()| {
-        spare
-            .confinement
-            .server_overlay()
-            .map_or(Ok(()), |overlay| overlay.lend(wanted.overlay.as_ref()))
-    });
-    // A spare that was killed earlier would be reported as a killed task.
-    let spare = if process::has_ended(spare.pid) || admitted.is_err() {
-        spare
-    } else {
-        match spare.become_task(wanted, written.paths()) {
-            Ok(lent) => return Some(lent),
-            Err(spare) => spare,
+/// Gives a spare the task's limits, and gives the task its server's overlay, if there is one.
+fn confine_spare(shared: &Shared, spare: &mut Spare, spawn: &Spawn) -> io::Result<()> {
+    // A spare may still be in the cgroup of its last task.
+    let limits = Limits::of(spawn);
+    let last_slot = spare.confinement.slot.as_ref();
+    let has_limits = last_slot.is_some_and(|slot| slot.limits() == limits);
+    if !has_limits {
+        spare.confinement.slot = shared.slot(limits)?;
+        if let Some(slot) = &spare.confinement.slot {
+            slot.admit(spare.pid)?;
         }
-    };
+    }
+
+    if let Some(overlay) = spare.confinement.server_overlay() {
+        overlay.lend(spawn.overlay.as_ref())?;
+    }
+    Ok(())
+}
+
+/// Kills a spare that could not take its task.
+fn discard_spare(shared: &Shared, spare: Spare) {
     // The id is safe to signal: the spare is not reaped before this spawn has finished.
     process::signal_group(spare.pid, libc::SIGKILL);
-    if let Some(sandbox) = spare
-        .confinement
-        .sandbox
-        .as_ref()
-        .filter(|sandbox| sandbox.server_overlay().is_some())
+    if let Some(sandbox) = &spare.confinement.sandbox
+        && sandbox.server_overlay().is_some()
     {
         // The overlay stays claimed, so the server has to start again.
         sandbox.kill();
     }
-    shared.lock().servers.given_up(&spare);
-    None
-}
 
-/// Moves a spare into a cgroup with these limits, unless it has one from its last task.
-fn limit(shared: &Shared, spare: &mut Spare, limits: Limits) -> io::Result<()> {
-    if spare
-        .confinement
-        .slot
-        .as_ref()
-        .is_some_and(|slot| slot.limits() == limits)
-    {
-        return Ok(());
-    }
-    spare.confinement.slot = shared.slot(limits)?;
-    spare
-        .confinement
-        .slot
-        .as_ref()
-        .map_or(Ok(()), |slot| slot.admit(spare.pid))
+    shared.lock().servers.given_up(&spare);
 }

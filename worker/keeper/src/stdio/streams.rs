@@ -65,10 +65,12 @@ pub(crate) struct Streams {
 
 /// Standard output and standard error of one task.
 pub(crate) struct Written {
-    pipes: [(u64, Arc<Pipe>); 2],
+    pipes: [Arc<Pipe>; 2],
 }
 
 struct Pipe {
+    /// The pipe's key among all pipes, and in the epoll set.
+    number: u64,
     /// The path of a named pipe; `None` for an anonymous one.
     name: Option<PathBuf>,
     reader: OwnedFd,
@@ -106,26 +108,25 @@ impl Streams {
 
     /// Makes the pipes of a task.
     pub fn open(&self, spawn: &Spawn, isolation: &Isolation) -> io::Result<Written> {
-        let is_named =
-            !spawn.fork_server.is_empty() && (isolation.is_apart() || spawn.sandbox().is_some());
-        let pipe = |path: &String| {
-            self.pipe(
-                path,
-                is_named.then(|| format!("{path}.pipe").into()),
-                isolation,
-            )
-        };
+        let may_be_forked = !spawn.fork_server.is_empty();
+        let is_isolated = isolation.is_apart() || spawn.sandbox().is_some();
+        let needs_names = may_be_forked && is_isolated;
+        let name_for = |path: &str| needs_names.then(|| PathBuf::from(format!("{path}.pipe")));
+
+        let stdout = self.pipe(&spawn.stdout_path, name_for(&spawn.stdout_path), isolation)?;
+        let stderr = self.pipe(&spawn.stderr_path, name_for(&spawn.stderr_path), isolation)?;
         Ok(Written {
-            pipes: [pipe(&spawn.stdout_path)?, pipe(&spawn.stderr_path)?],
+            pipes: [stdout, stderr],
         })
     }
 
+    /// Makes a pipe that is emptied into the file at `path`; a named one if `name` is given.
     fn pipe(
         &self,
         path: &str,
         name: Option<PathBuf>,
         isolation: &Isolation,
-    ) -> io::Result<(u64, Arc<Pipe>)> {
+    ) -> io::Result<Arc<Pipe>> {
         let (reader, writer) = match &name {
             Some(name) => named_pipe(name)?,
             None => pipe_with(PipeFlags::CLOEXEC)?,
@@ -133,6 +134,7 @@ impl Streams {
         isolation.own(&writer)?;
         // Only the read end is non-blocking: programs expect their writes to block.
         fcntl_setfl(&reader, OFlags::NONBLOCK)?;
+
         let number = self.newest.fetch_add(1, Ordering::Relaxed);
         epoll::add(
             &self.epoll,
@@ -140,6 +142,7 @@ impl Streams {
             epoll::EventData::new_u64(number),
             epoll::EventFlags::IN,
         )?;
+
         let spool = Mutex::new(Spool {
             path: path.into(),
             file: None,
@@ -147,13 +150,14 @@ impl Streams {
             times: Default::default(),
         });
         let pipe = Arc::new(Pipe {
+            number,
             name,
             reader,
             writer,
             spool,
         });
         self.all().insert(number, Arc::clone(&pipe));
-        Ok((number, pipe))
+        Ok(pipe)
     }
 
     /// Empties pipes for as long as the keeper lives, whether an agent is there or not.
@@ -164,13 +168,19 @@ impl Streams {
             events.clear();
             // An interruption is as good as nothing to read.
             let _ = epoll::wait(&self.epoll, spare_capacity(&mut events), None);
-            let mut most = 0;
+
+            let mut most_bytes_read = 0;
             for event in &events {
                 let event: &epoll::Event = event;
-                let pipe = self.all().get(&event.data.u64()).cloned();
-                most = most.max(pipe.map_or(0, |pipe| pipe.empty(&mut buffer, MAX_BYTES_PER_TURN)));
+                // The pipe's task may have ended since the event.
+                let Some(pipe) = self.all().get(&event.data.u64()).cloned() else {
+                    continue;
+                };
+                let bytes_read = pipe.empty(&mut buffer, MAX_BYTES_PER_TURN);
+                most_bytes_read = most_bytes_read.max(bytes_read);
             }
-            if most < SMALL_ROUND_BYTES {
+
+            if most_bytes_read < SMALL_ROUND_BYTES {
                 thread::sleep(BATCH_DELAY);
             }
         }
@@ -181,21 +191,22 @@ impl Streams {
         // Most pipes are empty by now.
         let mut buffer = Vec::with_capacity(LINE);
         let mut lost: Option<LostOutput> = None;
-        for (number, pipe) in written.pipes {
-            self.all().remove(&number);
+
+        for pipe in written.pipes {
+            self.all().remove(&pipe.number);
             if let Some(name) = &pipe.name {
                 // If this fails, the pipe is deleted with the task's directory.
                 let _ = fs::remove_file(name);
             }
             pipe.empty(&mut buffer, MAX_LEFT);
-            let spool = pipe.spool();
-            lost = match (lost, spool.lost) {
-                (Some(one), Some(other)) => Some(LostOutput {
-                    bytes: one.bytes + other.bytes,
-                    ..one
-                }),
-                (one, other) => one.or(other),
+
+            let Some(lost_here) = pipe.spool().lost else {
+                continue;
             };
+            match &mut lost {
+                Some(total) => total.bytes += lost_here.bytes,
+                None => lost = Some(lost_here),
+            }
         }
         lost
     }
@@ -208,14 +219,12 @@ impl Streams {
 impl Written {
     /// The pipe ends that a spawned process gets as its descriptors 1 and 2.
     pub fn descriptors(&self) -> [RawFd; 2] {
-        self.pipes
-            .each_ref()
-            .map(|(_, pipe)| pipe.writer.as_raw_fd())
+        self.pipes.each_ref().map(|pipe| pipe.writer.as_raw_fd())
     }
 
     /// The paths by which any other process of the task's user can open the pipes for writing.
     pub fn paths(&self) -> [String; 2] {
-        self.pipes.each_ref().map(|(_, pipe)| match &pipe.name {
+        self.pipes.each_ref().map(|pipe| match &pipe.name {
             Some(name) => name.to_string_lossy().into_owned(),
             None => format!(
                 "/proc/{}/fd/{}",

@@ -25,7 +25,8 @@ impl Reaped {
     /// Adds the usage of other processes of the same task.
     pub fn include(&mut self, others: Usage) {
         let all = self.usage() + others;
-        (self.cpu_ms, self.max_memory_kib) = (all.cpu_ms(), all.max_memory_kib);
+        self.cpu_ms = all.cpu_ms();
+        self.max_memory_kib = all.max_memory_kib;
     }
 }
 

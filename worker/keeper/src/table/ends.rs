@@ -16,6 +16,7 @@ use crate::{
         confinement::Confinement,
         sandbox::{Sandbox, Sandboxes},
     },
+    start::error::StartError,
     stdio::streams::{LostOutput, Streams},
     system::{
         process::{self, Reaped},
@@ -24,12 +25,20 @@ use crate::{
     },
 };
 
+/// Stands in for the status of a child that can't be reaped.
+const UNKNOWN_STATUS: Reaped = Reaped {
+    exit_code: 0,
+    signal: libc::SIGKILL,
+    cpu_ms: 0,
+    max_memory_kib: 0,
+};
+
 /// A task whose main process is done, but whose descendants may still live.
 pub(crate) struct EndingTask {
     pub key: Key,
     /// The usage of the main process and of the orphans that were reaped since.
     pub used: Reaped,
-    failure: Option<(End, String)>,
+    failure: Option<StartError>,
     running: RunningProcess,
     /// The task's process lives on, as a spare.
     has_returned: bool,
@@ -39,7 +48,7 @@ pub(crate) struct EndingTask {
 pub(crate) struct EndedTask {
     pub key: Key,
     used: Reaped,
-    failure: Option<(End, String)>,
+    failure: Option<StartError>,
     account: Account,
     verdict: Option<String>,
     lost: Option<LostOutput>,
@@ -75,15 +84,18 @@ impl EndingTask {
             has_returned,
         } = self;
         used.include(running.usage_of_others());
+
         let Confinement { sandbox, slot } = running.confinement;
         if !has_returned && let Some(slot) = &slot {
             slot.kill();
         }
         let account = slot.as_deref().map(Slot::account).unwrap_or_default();
+
         if let Some(sandbox) = sandbox {
             used.include(sandbox.take_usage());
             sandboxes.give_back(sandbox, running.spawn.overlay.as_ref());
         }
+
         let lost = streams.close(running.written);
         let input_read = running.input.and_then(|input| input.bytes_read());
         EndedTask {
@@ -98,74 +110,110 @@ impl EndingTask {
     }
 }
 
+impl EndedTask {
+    /// The exit of a task whose program has run.
+    fn into_exit(self) -> Exit {
+        let end = if self.account.out_of_memory {
+            End::OutOfMemory
+        } else if self.used.signal == 0 {
+            End::ExitCode
+        } else {
+            End::Signal
+        };
+
+        let detail = if let Some(verdict) = self.verdict {
+            verdict
+        } else if let Some(LostOutput { bytes, errno }) = self.lost {
+            let reason = io::Error::from_raw_os_error(errno);
+            format!("the last {bytes} bytes that it wrote could not be stored: {reason}")
+        } else if let Some(limit) = self.account.process_limit {
+            format!(
+                "it reached its limit of {limit} processes and threads, the worker's `task_processes`"
+            )
+        } else {
+            String::new()
+        };
+
+        Exit {
+            end,
+            exit_code: self.used.exit_code,
+            signal: self.used.signal,
+            cpu_ms: self.used.cpu_ms,
+            max_memory_kib: self.used.max_memory_kib.max(self.account.peak_kib),
+            detail,
+            lost_bytes: self.lost.map_or(0, |lost| lost.bytes),
+            input_read: self.input_read,
+            ..Exit::default()
+        }
+    }
+}
+
 impl ProcessTable {
-    /// A child has ended, and has not been reaped: reaps it. None when it was no task's main process.
+    /// Reaps a child that has ended. Returns its task, if it was the main process of one.
     pub fn reap(&mut self, pid: i32, now_ms: u64) -> Option<EndingTask> {
-        let Some(MainProcess { key, failure, .. }) = self.pids.get_mut(&pid) else {
-            if !self.may_leave_daemons(pid) {
-                process::signal_group(pid, libc::SIGKILL);
-            }
-            if let Ok(reaped) = process::reap(pid) {
-                self.guest_reaped(pid, reaped);
-            }
-            self.servers.reaped(pid, now_ms);
+        let Some(main) = self.pids.get_mut(&pid) else {
+            self.reap_other_child(pid, now_ms);
             return None;
         };
         self.reading.remove(&pid);
-        let signal = self.core.signal(key);
+        let sent_signal = self.core.signal(&main.key);
+
         // A spare may exit before its failure message has been read.
-        if let TaskMessage::Unable(end, detail) = self.servers.hear(pid)
-            && signal.is_none()
+        if let TaskMessage::Unable(error) = self.servers.hear(pid)
+            && sent_signal.is_none()
         {
-            *failure = Some((end, detail));
+            main.failure = Some(error);
         }
-        if signal != Some(Signal::Ask) {
+
+        let has_grace = sent_signal == Some(Signal::Ask);
+        if !has_grace {
             process::signal_group(pid, libc::SIGKILL);
         }
-        let spent_ms = self.servers.gone(pid);
+
+        // A fork server's process may have run other tasks before this one.
+        let earlier_tasks_cpu_ms = self.servers.gone(pid);
         // Only an id that is no child of ours could fail, and `pids` has none of these.
-        let unknown = Reaped {
-            exit_code: 0,
-            signal: libc::SIGKILL,
-            cpu_ms: 0,
-            max_memory_kib: 0,
-        };
-        let of_all = process::reap(pid).unwrap_or(unknown);
-        self.leave(
-            pid,
-            Reaped {
-                cpu_ms: of_all.cpu_ms.saturating_sub(spent_ms),
-                ..of_all
-            },
-        )
+        let mut used = process::reap(pid).unwrap_or(UNKNOWN_STATUS);
+        used.cpu_ms = used.cpu_ms.saturating_sub(earlier_tasks_cpu_ms);
+
+        self.remove_process(pid, used)
+    }
+
+    /// Reaps a child that is not a task's main process, such as a guest, a fork server or a spare.
+    fn reap_other_child(&mut self, pid: i32, now_ms: u64) {
+        if !self.may_leave_daemons(pid) {
+            process::signal_group(pid, libc::SIGKILL);
+        }
+        if let Ok(reaped) = process::reap(pid) {
+            self.guest_reaped(pid, reaped);
+        }
+        self.servers.reaped(pid, now_ms);
     }
 
     /// Reads a forked task's message. If the task has succeeded and left nothing behind, it ends here and its process
     /// becomes a spare again.
     pub fn hear(&mut self, pid: i32, now_ms: u64) -> Option<EndingTask> {
-        let word = self.servers.hear(pid);
+        let message = self.servers.hear(pid);
+
         // A process that was signalled may still die of that, so it takes no other task.
-        if let Some(MainProcess {
-            key,
-            failure,
-            running,
-        }) = self.pids.get_mut(&pid)
-            && self.core.signal(key).is_none()
+        if let Some(main) = self.pids.get_mut(&pid)
+            && self.core.signal(&main.key).is_none()
         {
-            match word {
-                // The process knows nothing of what a guest has left.
-                TaskMessage::Over(used)
-                    if running.visits.is_none() && self.servers.take_back(pid, used, now_ms) =>
-                {
-                    return self.leave(pid, used).map(|task| EndingTask {
-                        has_returned: true,
-                        ..task
-                    });
+            match message {
+                TaskMessage::Over(used) => {
+                    // The process knows nothing of what a guest has left.
+                    let had_guests = main.running.visits.is_some();
+                    if !had_guests && self.servers.take_back(pid, used, now_ms) {
+                        let mut task = self.remove_process(pid, used)?;
+                        task.has_returned = true;
+                        return Some(task);
+                    }
                 }
-                TaskMessage::Unable(end, detail) => *failure = Some((end, detail)),
-                TaskMessage::Over(_) | TaskMessage::Nothing => {}
+                TaskMessage::Unable(error) => main.failure = Some(error),
+                TaskMessage::Nothing => {}
             }
         }
+
         // The process exits when its stream is closed, and that ends the task.
         self.servers.let_go(pid);
         None
@@ -183,26 +231,28 @@ impl ProcessTable {
 
     /// Adds the usage of an orphan to the running task that has this tag.
     pub fn count_orphan(&mut self, tag: TaskTag, usage: Usage) {
-        if let Some(MainProcess { running, .. }) = self
-            .pids
-            .values_mut()
-            .find(|main| main.running.tag == Some(tag))
-        {
-            running.reaped = running.reaped + usage;
+        let mut mains = self.pids.values_mut();
+        if let Some(main) = mains.find(|main| main.running.tag == Some(tag)) {
+            main.running.reaped = main.running.reaped + usage;
         }
     }
 
-    fn leave(&mut self, pid: i32, used: Reaped) -> Option<EndingTask> {
+    /// Takes a task's main process out of the table, and dismisses the task's guests.
+    fn remove_process(&mut self, pid: i32, used: Reaped) -> Option<EndingTask> {
         let MainProcess {
             key,
             failure,
             running,
         } = self.pids.remove(&pid)?;
-        running.tag.map(|tag| self.tags.remove(&tag));
+        if let Some(tag) = running.tag {
+            self.tags.remove(&tag);
+        }
         self.core.leave(&key);
+
         if running.visits.is_some() {
             self.dismiss_guests(key);
         }
+
         Some(EndingTask {
             key,
             used,
@@ -213,46 +263,13 @@ impl ProcessTable {
     }
 
     /// Reports the end of a task whose processes are all gone.
-    pub fn ended(&mut self, left: EndedTask, now: Now) {
-        let EndedTask {
-            key,
-            used,
-            failure,
-            account,
-            verdict,
-            lost,
-            input_read,
-        } = left;
-        if let Some((end, detail)) = failure {
-            return self.decide(|core| core.not_made(key, end, detail, now));
+    pub fn ended(&mut self, task: EndedTask, now: Now) {
+        let key = task.key;
+        if let Some(error) = task.failure {
+            return self.decide(|core| core.not_made(key, error.end, error.detail, now));
         }
-        let end = match used.signal {
-            _ if account.out_of_memory => End::OutOfMemory,
-            0 => End::ExitCode,
-            _ => End::Signal,
-        };
-        let crowded = account.process_limit.map(|limit| {
-            format!("it reached its limit of {limit} processes and threads, the worker's `task_processes`")
-        });
-        let exit = Exit {
-            end,
-            exit_code: used.exit_code,
-            signal: used.signal,
-            cpu_ms: used.cpu_ms,
-            max_memory_kib: used.max_memory_kib.max(account.peak_kib),
-            detail: verdict
-                .or(lost.map(explain))
-                .or(crowded)
-                .unwrap_or_default(),
-            lost_bytes: lost.map_or(0, |lost| lost.bytes),
-            input_read,
-            ..Exit::default()
-        };
+
+        let exit = task.into_exit();
         self.decide(|core| core.ended(key, exit, now));
     }
-}
-
-fn explain(LostOutput { bytes, errno }: LostOutput) -> String {
-    let reason = io::Error::from_raw_os_error(errno);
-    format!("the last {bytes} bytes that it wrote could not be stored: {reason}")
 }

@@ -14,7 +14,7 @@ use crate::{
     connection::convert,
     isolation::confinement::Confinement,
     protocol::Spawn,
-    start::spawn::Spawned,
+    start::{error::StartError, spawn::Spawned},
     system::{
         process::{self, Reaped},
         process_tree,
@@ -35,7 +35,7 @@ pub(crate) struct Visit {
 /// A guest that has not been reaped.
 pub(super) struct ExecProcess {
     visit: Visit,
-    failure: Option<(End, String)>,
+    failure: Option<StartError>,
     /// See [`crate::protocol::Exec::is_part`].
     is_part: bool,
     control: Arc<UnixStream>,
@@ -132,13 +132,14 @@ impl ProcessTable {
         let Reaped {
             exit_code, signal, ..
         } = reaped;
-        let (end, detail) = failure.unwrap_or_else(|| match signal {
-            0 => (End::ExitCode, String::new()),
-            _ if self.core.number(&visit.key).is_none() => {
+        let (end, detail) = match failure {
+            Some(error) => (error.end, error.detail),
+            None if signal == 0 => (End::ExitCode, String::new()),
+            None if self.core.number(&visit.key).is_none() => {
                 (End::Signal, "the task has ended".into())
             }
-            _ => (End::Signal, String::new()),
-        });
+            None => (End::Signal, String::new()),
+        };
         tell(
             &control,
             Exit {

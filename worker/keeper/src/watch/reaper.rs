@@ -23,7 +23,7 @@ use crate::{
         signals,
         task_tag::TaskTag,
     },
-    table::EndingTask,
+    table::{EndingTask, ProcessTable},
 };
 
 /// The timeout for a task's killed processes to exit: a process may hang in the kernel.
@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The most stopped children that are handled in one round.
 const MAX_STOPPED: usize = 1_024;
 /// The interval between searches for strays; long, because no task creates one by accident.
-const STRAYS: Duration = Duration::from_secs(1);
+const STRAY_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reaps every child as it ends, for as long as the keeper lives.
 /// `adopted` are the tasks and inits from before an upgrade; all else from that time is killed.
@@ -42,22 +42,21 @@ pub(crate) fn run(shared: &Arc<Shared>, adopted: Vec<i32>) -> ! {
     let mut reaper = Reaper::new(shared);
     reaper.orphans = reaper.orphans.except(adopted);
     reaper.settle();
+
     loop {
         reaper.wake_stopped();
-        match process::ended_child() {
-            Some(pid) => reaper.take(pid),
-            None if !reaper.leaving.is_empty() => process::await_child(Some(POLL_INTERVAL)),
-            None => {
-                process::await_child(
-                    reaper
-                        .strays_due
-                        .map(|due| due.saturating_duration_since(Instant::now())),
-                );
-                if reaper.strays_due.is_none_or(|due| Instant::now() < due) {
-                    continue;
-                }
+
+        if let Some(pid) = process::ended_child() {
+            reaper.reap(pid);
+        } else if !reaper.leaving.is_empty() {
+            process::await_child(Some(POLL_INTERVAL));
+        } else {
+            process::await_child(reaper.time_until_stray_search());
+            if !reaper.is_stray_search_due() {
+                continue;
             }
         }
+
         reaper.find_strays();
         reaper.settle();
     }
@@ -68,14 +67,28 @@ struct Reaper<'a> {
     orphans: Orphans,
     /// The orphans that were seen and not reaped yet.
     known: HashMap<i32, Orphan>,
-    /// Tasks whose main process has exited, each with the time at which its end is reported regardless.
-    leaving: Vec<(EndingTask, Option<u64>)>,
+    /// Tasks whose main process has exited, and whose end is not reported yet.
+    leaving: Vec<LeavingTask>,
     /// The keeper's own tag, shared by processes that belong to no task yet.
     untagged: Option<TaskTag>,
     /// The time of the next search for strays; set if a task has ended since the last search, or there are suspects.
     strays_due: Option<Instant>,
     /// The number of the latest spawn that had begun when the suspects were found.
     suspected: u64,
+}
+
+/// A task whose end waits for its other processes.
+struct LeavingTask {
+    task: EndingTask,
+    /// The time at which the end is reported regardless; set when the first of those processes is killed.
+    deadline_ms: Option<u64>,
+}
+
+impl LeavingTask {
+    /// Sets the deadline, unless there is one.
+    fn start_timeout(&mut self, now_ms: u64) {
+        self.deadline_ms.get_or_insert(now_ms + EXIT_TIMEOUT_MS);
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -110,13 +123,16 @@ impl<'a> Reaper<'a> {
         }
     }
 
-    fn take(&mut self, pid: i32) {
+    /// Reaps a child that has ended. If it was a task's main process, that task is leaving from now on.
+    fn reap(&mut self, pid: i32) {
         let mut table = self.shared.lock();
         if !table.knows(pid) {
-            if self.known.contains_key(&pid) || self.orphans.look().contains(&pid) {
+            let is_orphan = self.known.contains_key(&pid) || self.orphans.look().contains(&pid);
+            if is_orphan {
                 drop(table);
-                return self.take_orphan(pid);
+                return self.reap_orphan(pid);
             }
+
             // A child may exit before its spawning thread has entered it in the table.
             let latest_spawn = table.latest_spawn();
             while !table.knows(pid) && !table.has_finished_spawns(latest_spawn) {
@@ -127,39 +143,73 @@ impl<'a> Reaper<'a> {
                     .expect("a panic ends the process");
             }
         }
+
         let task = table.reap(pid, boottime_ms());
         drop(table);
         self.orphans.reaped(pid);
-        match task {
-            Some(task) => {
-                self.leaving.push((task, None));
-                self.strays_due
-                    .get_or_insert_with(|| Instant::now() + STRAYS);
-            }
-            None => self.shared.wake_servers(),
+
+        let Some(task) = task else {
+            // The child may have been a fork server or a spare.
+            return self.shared.wake_servers();
+        };
+        self.leaving.push(LeavingTask {
+            task,
+            deadline_ms: None,
+        });
+        if self.strays_due.is_none() {
+            self.strays_due = Some(Instant::now() + STRAY_SEARCH_INTERVAL);
         }
     }
 
     /// Reaps an orphan, and adds its resource usage to its task.
-    fn take_orphan(&mut self, pid: i32) {
-        let tag = self
-            .known
-            .remove(&pid)
-            .map_or_else(|| TaskTag::of(pid), |orphan| orphan.tag);
+    fn reap_orphan(&mut self, pid: i32) {
+        let tag = match self.known.remove(&pid) {
+            Some(orphan) => orphan.tag,
+            None => TaskTag::of(pid),
+        };
         let Ok(used) = process::reap(pid) else { return };
         let Some(tag) = tag else { return };
-        match self
-            .leaving
-            .iter_mut()
-            .find(|(task, _)| task.tag() == Some(tag))
-        {
-            Some((task, _)) => task.used.include(used.usage()),
+
+        let mut leaving_tasks = self.leaving.iter_mut().map(|leaving| &mut leaving.task);
+        match leaving_tasks.find(|task| task.tag() == Some(tag)) {
+            Some(task) => task.used.include(used.usage()),
             None => self.shared.lock().count_orphan(tag, used.usage()),
         }
     }
 
-    /// Kills the leftover processes of ended tasks, and reports the tasks that have none left.
+    /// Kills the leftover processes of leaving tasks, and reports the tasks that have none left.
     fn settle(&mut self) {
+        self.find_orphans();
+        if !self.known.is_empty() {
+            self.end_orphans();
+        }
+
+        let now_ms = boottime_ms();
+        let mut ended = Vec::new();
+        for mut leaving in std::mem::take(&mut self.leaving) {
+            let is_sandbox_clear = self.clear_sandbox(&mut leaving, now_ms);
+            let are_guests_gone = self.clear_guests(&mut leaving, now_ms);
+            let are_orphans_gone = self.check_orphans(&mut leaving, now_ms);
+
+            let is_all_gone = is_sandbox_clear && are_guests_gone && are_orphans_gone;
+            let is_overdue = leaving
+                .deadline_ms
+                .is_some_and(|deadline_ms| deadline_ms <= now_ms);
+            if is_all_gone || is_overdue {
+                ended.push(leaving.task);
+            } else {
+                self.leaving.push(leaving);
+            }
+        }
+
+        if !ended.is_empty() {
+            self.shared
+                .report_ends(ended, |_| spawner::dispatch(self.shared));
+        }
+    }
+
+    /// Records the orphans that are new.
+    fn find_orphans(&mut self) {
         for pid in self.orphans.look() {
             self.known.entry(pid).or_insert_with(|| {
                 let latest_spawn = self.shared.lock().latest_spawn();
@@ -170,83 +220,149 @@ impl<'a> Reaper<'a> {
                 }
             });
         }
-        if !self.known.is_empty() {
-            self.end_orphans();
-        }
-        let now_ms = boottime_ms();
-        let mut left = Vec::new();
-        for (mut task, mut until_ms) in std::mem::take(&mut self.leaving) {
-            let mut alone = self.clear_sandbox(&mut task, &mut until_ms, now_ms);
-            if task.has_guests() {
-                alone = false;
-                let table = self.shared.lock();
-                if !table.has_grace(&task.key) {
-                    table.dismiss_guests(task.key);
-                    until_ms.get_or_insert(now_ms + EXIT_TIMEOUT_MS);
-                }
-            }
-            let own = |orphan: &&Orphan| orphan.tag.is_some() && orphan.tag == task.tag();
-            for orphan in self.known.values().filter(own) {
-                alone = false;
-                until_ms = until_ms.or(orphan.killed.then_some(now_ms + EXIT_TIMEOUT_MS));
-            }
-            if alone || until_ms.is_some_and(|until_ms| until_ms <= now_ms) {
-                left.push(task);
-            } else {
-                self.leaving.push((task, until_ms));
+    }
+
+    /// Kills the orphans that may not live any longer, with their descendants.
+    fn end_orphans(&mut self) {
+        let table = self.shared.lock();
+        let mut doomed = Vec::new();
+        for (pid, orphan) in &self.known {
+            if !orphan.killed && !self.may_live(orphan, &table) {
+                doomed.push(*pid);
             }
         }
-        if !left.is_empty() {
-            self.shared
-                .report_ends(left, |_| spawner::dispatch(self.shared));
+        drop(table);
+
+        for pid in doomed {
+            process_tree::kill(pid);
+            if let Some(orphan) = self.known.get_mut(&pid) {
+                orphan.killed = true;
+            }
         }
     }
 
-    /// Kills a task's leftovers in its sandbox, except during a grace period; returns whether none is left.
-    fn clear_sandbox(
-        &self,
-        task: &mut EndingTask,
-        until_ms: &mut Option<u64>,
-        now_ms: u64,
-    ) -> bool {
+    /// Whether an orphan's task runs, may be starting, or is in its grace period.
+    fn may_live(&self, orphan: &Orphan, table: &ProcessTable) -> bool {
+        let Some(tag) = orphan.tag else {
+            return false;
+        };
+
+        let mut leaving_tasks = self.leaving.iter().map(|leaving| &leaving.task);
+        if let Some(task) = leaving_tasks.find(|task| task.tag() == Some(tag)) {
+            return table.has_grace(&task.key);
+        }
+
+        let may_be_starting = !table.has_finished_spawns(orphan.latest_spawn);
+        table.is_tagged(&tag) || may_be_starting
+    }
+
+    /// Kills a task's leftovers in its sandbox, except during a grace period; returns whether there were none.
+    fn clear_sandbox(&self, leaving: &mut LeavingTask, now_ms: u64) -> bool {
+        let task = &mut leaving.task;
         let Some(sandbox) = task.sandbox() else {
             return true;
         };
-        let mut left = sandbox.orphans(task.tag());
+
+        let mut leftovers = sandbox.orphans(task.tag());
         if sandbox.tenant() == Tenant::Server && task.tag() != self.untagged {
             // Without `CAP_SYS_RESOURCE` the keeper can't tag the process of another user.
-            left.extend(sandbox.orphans(self.untagged));
+            leftovers.extend(sandbox.orphans(self.untagged));
         }
-        if left.is_empty() || self.shared.lock().has_grace(&task.key) {
-            return left.is_empty();
+        if leftovers.is_empty() {
+            return true;
         }
-        // Unless the init counts these, their cpu time is read while they live.
-        let cpu_ms = if until_ms.is_none() && !sandbox.counts_orphans() {
-            process_tree::cpu_ms(left.clone())
+        if self.shared.lock().has_grace(&task.key) {
+            return false;
+        }
+
+        // Unless the init counts these, their cpu time is read once, while they live.
+        let is_first_kill = leaving.deadline_ms.is_none();
+        let cpu_ms = if is_first_kill && !sandbox.counts_orphans() {
+            process_tree::cpu_ms(leftovers.clone())
         } else {
             0
         };
+
         match sandbox.tenant() {
             Tenant::Task => sandbox.kill(),
-            Tenant::Server => left.into_iter().for_each(process_tree::kill),
+            // The server and its other tasks live in this sandbox too.
+            Tenant::Server => {
+                for pid in leftovers {
+                    process_tree::kill(pid);
+                }
+            }
         }
+
         task.used.cpu_ms += cpu_ms;
-        until_ms.get_or_insert(now_ms + EXIT_TIMEOUT_MS);
+        leaving.start_timeout(now_ms);
         false
+    }
+
+    /// Kills a task's guests, except during a grace period; returns whether there were none.
+    fn clear_guests(&self, leaving: &mut LeavingTask, now_ms: u64) -> bool {
+        if !leaving.task.has_guests() {
+            return true;
+        }
+
+        let table = self.shared.lock();
+        if !table.has_grace(&leaving.task.key) {
+            table.dismiss_guests(leaving.task.key);
+            leaving.start_timeout(now_ms);
+        }
+        false
+    }
+
+    /// Returns whether a task has no orphans left. Starts its timeout if one of them was killed.
+    fn check_orphans(&self, leaving: &mut LeavingTask, now_ms: u64) -> bool {
+        let Some(tag) = leaving.task.tag() else {
+            return true;
+        };
+
+        let mut are_gone = true;
+        for orphan in self.known.values().filter(|orphan| orphan.tag == Some(tag)) {
+            are_gone = false;
+            if orphan.killed {
+                leaving.start_timeout(now_ms);
+            }
+        }
+        are_gone
+    }
+
+    fn time_until_stray_search(&self) -> Option<Duration> {
+        Some(self.strays_due?.saturating_duration_since(Instant::now()))
+    }
+
+    fn is_stray_search_due(&self) -> bool {
+        self.strays_due.is_some_and(|due| Instant::now() >= due)
     }
 
     /// Periodically records strays: children that are unknown to the table in two searches in a row.
     fn find_strays(&mut self) {
-        if self.strays_due.is_none_or(|due| Instant::now() < due) {
+        if !self.is_stray_search_due() {
             return;
         }
-        let next = Instant::now() + STRAYS;
+
+        let next_search = Instant::now() + STRAY_SEARCH_INTERVAL;
         let mut table = self.shared.lock();
         if !table.has_finished_spawns(self.suspected) {
             // A spawn that was under way at the last search is not in the table yet.
-            self.strays_due = Some(next);
+            self.strays_due = Some(next_search);
             return;
         }
+
+        self.confirm_suspects(&mut table);
+        self.find_suspects(&mut table);
+
+        self.suspected = table.latest_spawn();
+        self.strays_due = if table.suspects.is_empty() {
+            None
+        } else {
+            Some(next_search)
+        };
+    }
+
+    /// Treats the suspects of the last search as orphans, if the table still doesn't know them.
+    fn confirm_suspects(&mut self, table: &mut ProcessTable) {
         for (pid, tag) in std::mem::take(&mut table.suspects) {
             // A different tag means that the process id was reused.
             if !table.knows(pid) && TaskTag::of(pid) == tag {
@@ -257,48 +373,17 @@ impl<'a> Reaper<'a> {
                 });
             }
         }
-        for pid in process_tree::children(std::process::id() as i32) {
-            let tag = TaskTag::of(pid);
-            if !table.knows(pid)
-                && !self.known.contains_key(&pid)
-                && tag.is_some()
-                && tag != self.untagged
-            {
-                table.suspects.insert(pid, tag);
-            }
-        }
-        self.suspected = table.latest_spawn();
-        self.strays_due = (!table.suspects.is_empty()).then_some(next);
     }
 
-    /// Kills those among the orphans whose tasks have ended, and have no grace.
-    fn end_orphans(&mut self) {
-        let table = self.shared.lock();
-        let may_live = |orphan: &Orphan| {
-            let Some(tag) = orphan.tag else {
-                return false;
-            };
-            match self
-                .leaving
-                .iter()
-                .find(|(task, _)| task.tag() == Some(tag))
-            {
-                Some((task, _)) => table.has_grace(&task.key),
-                None => table.is_tagged(&tag) || !table.has_finished_spawns(orphan.latest_spawn),
+    /// Lists the keeper's children that have a task's tag, but are neither in the table nor known as orphans.
+    fn find_suspects(&self, table: &mut ProcessTable) {
+        for pid in process_tree::children(std::process::id() as i32) {
+            let tag = TaskTag::of(pid);
+            let has_task_tag = tag.is_some() && tag != self.untagged;
+            let is_known = table.knows(pid) || self.known.contains_key(&pid);
+            if has_task_tag && !is_known {
+                table.suspects.insert(pid, tag);
             }
-        };
-        let doomed: Vec<i32> = self
-            .known
-            .iter()
-            .filter(|(_, orphan)| !orphan.killed && !may_live(orphan))
-            .map(|(pid, _)| *pid)
-            .collect();
-        drop(table);
-        for pid in doomed {
-            process_tree::kill(pid);
-            self.known
-                .entry(pid)
-                .and_modify(|orphan| orphan.killed = true);
         }
     }
 }
@@ -310,7 +395,6 @@ mod tests {
     use std::process::{Child, Command};
 
     use super::*;
-    use crate::table::ProcessTable;
 
     /// A child that has the tag of a task of which nobody knows.
     fn tagged(shared: &Shared) -> (Child, i32, Option<TaskTag>) {

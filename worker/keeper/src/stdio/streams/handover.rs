@@ -25,7 +25,7 @@ impl Written {
         held: &mut Vec<PauseGuard<'a>>,
         passed: &mut InheritedDescriptors,
     ) -> [SavedPipe; 2] {
-        self.pipes.each_ref().map(|(_, pipe)| {
+        self.pipes.each_ref().map(|pipe| {
             let spool = pipe.spool();
             let saved = SavedPipe {
                 reader_fd: passed.add(&pipe.reader),
@@ -51,7 +51,7 @@ impl Streams {
         [stdout, stderr]: [SavedPipe; 2],
         files: &Inherited,
     ) -> io::Result<Written> {
-        let pipe = |saved: SavedPipe| -> io::Result<(u64, Arc<Pipe>)> {
+        let pipe = |saved: SavedPipe| -> io::Result<Arc<Pipe>> {
             let reader = files.take(saved.reader_fd)?;
             let writer = files.take(saved.writer_fd)?;
             let number = self.newest.fetch_add(1, Ordering::Relaxed);
@@ -73,13 +73,14 @@ impl Streams {
                 times,
             });
             let pipe = Arc::new(Pipe {
+                number,
                 name: saved.name.map(Into::into),
                 reader,
                 writer,
                 spool,
             });
             self.all().insert(number, Arc::clone(&pipe));
-            Ok((number, pipe))
+            Ok(pipe)
         };
         Ok(Written {
             pipes: [pipe(stdout)?, pipe(stderr)?],
