@@ -12,7 +12,7 @@ use std::{
 use tokio::{
     io::Interest,
     net::UnixStream,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use worker_core::Key;
 use worker_keeper::{
@@ -54,41 +54,29 @@ impl Keeper {
     /// outdated keeper is shut down first, together with any tasks that it has.
     pub async fn find(state_dir: &Path, replace_outdated: bool) -> (Self, Welcome) {
         let awaits_upgrade = Self::upgrade(state_dir).await;
-        let mut started: Option<tokio::time::Instant> = None;
-        let mut process: Option<JoinHandle<()>> = None;
+
+        let mut starter = Starter::default();
         loop {
             match Self::connect(state_dir).await {
-                Ok((mut keeper, welcome)) if replace_outdated && is_outdated(&welcome) => {
-                    tracing::info!(
-                        "replacing the keeper of the previous release, which has no tasks left"
-                    );
-                    keeper.say(from_agent::Message::Shutdown(protocol::Shutdown {}));
-                    let _ = timeout(END, keeper.end()).await;
+                Ok((keeper, welcome)) if replace_outdated && is_outdated(&welcome) => {
+                    keeper.shut_down_outdated().await
                 }
-                Ok((keeper, welcome)) => {
-                    return (
-                        Self {
-                            awaits_upgrade,
-                            ..keeper
-                        },
-                        welcome,
-                    );
+                Ok((mut keeper, welcome)) => {
+                    keeper.awaits_upgrade = awaits_upgrade;
+                    return (keeper, welcome);
                 }
                 Err(error) => {
-                    // A keeper that is only slow must not be overtaken by one without a scope.
-                    let has_ended = process.as_ref().is_none_or(JoinHandle::is_finished);
-                    if has_ended && started.is_none_or(|at| at.elapsed() > RESTART_DELAY) {
-                        tracing::info!("starting a keeper, because none answers ({error})");
-                        let is_first_try = started.replace(tokio::time::Instant::now()).is_none();
-                        match start(state_dir, is_first_try) {
-                            Ok(waiting) => process = Some(waiting),
-                            Err(error) => tracing::error!("can't start a keeper: {error}"),
-                        }
-                    }
+                    starter.start_if_due(state_dir, &error);
                     sleep(RETRY).await;
                 }
             }
         }
+    }
+
+    async fn shut_down_outdated(mut self) {
+        tracing::info!("replacing the keeper of the previous release, which has no tasks left");
+        self.say(from_agent::Message::Shutdown(protocol::Shutdown {}));
+        let _ = timeout(END, self.end()).await;
     }
 
     /// Has a keeper that runs another program execute this one. Whether that has to wait until it has no tasks.
@@ -100,6 +88,7 @@ impl Keeper {
         else {
             return false;
         };
+
         if welcome.program == program || is_outdated(&welcome) {
             return false;
         }
@@ -109,6 +98,7 @@ impl Keeper {
             );
             return false;
         }
+
         tracing::info!(
             keeper = welcome.keeper_pid,
             "upgrading the keeper to {}",
@@ -118,6 +108,7 @@ impl Keeper {
             path: path.into_os_string().into_vec().into(),
             program,
         }));
+
         let refusal = async {
             // Other messages can be dropped: the keeper's next welcome repeats their content.
             while keeper.flush().is_ok() && keeper.ready().await.is_ok() && keeper.read().is_ok() {
@@ -129,6 +120,7 @@ impl Keeper {
             }
             None
         };
+
         match timeout(UPGRADE, refusal).await {
             Ok(Some(protocol::NotUpgraded { reason, when_idle })) => {
                 tracing::warn!(
@@ -152,6 +144,7 @@ impl Keeper {
             outgoing: Vec::new(),
             awaits_upgrade: false,
         };
+
         let greeting = timeout(GREETING, async {
             loop {
                 if let Some(message) = keeper.take()? {
@@ -209,12 +202,8 @@ impl Keeper {
 
     /// Adds a message to what goes out with the next [`Self::flush`].
     pub fn say(&mut self, message: from_agent::Message) {
-        if let Err(error) = frames::encode(
-            &FromAgent {
-                message: Some(message),
-            },
-            &mut self.outgoing,
-        ) {
+        let message = Some(message);
+        if let Err(error) = frames::encode(&FromAgent { message }, &mut self.outgoing) {
             // Only a command line or an environment of megabytes is too long, and those were refused before.
             tracing::error!("a message to the keeper can't be sent: {error}");
         }
@@ -240,8 +229,37 @@ impl Keeper {
                 Err(error) => break Err(error),
             }
         };
+
         self.outgoing.drain(..written);
         result
+    }
+}
+
+/// Starts keepers while none answers, one at a time.
+#[derive(Default)]
+struct Starter {
+    last_try: Option<Instant>,
+    /// The thread that waits for the keeper that was started last.
+    waiter: Option<JoinHandle<()>>,
+}
+
+impl Starter {
+    /// Starts a keeper, unless the last one still lives or was started less than [`RESTART_DELAY`] ago.
+    fn start_if_due(&mut self, state_dir: &Path, connect_error: &io::Error) {
+        // A keeper that is only slow must not be overtaken by one without a scope.
+        let has_ended = self.waiter.as_ref().is_none_or(JoinHandle::is_finished);
+        let has_waited = self.last_try.is_none_or(|at| at.elapsed() > RESTART_DELAY);
+        if !has_ended || !has_waited {
+            return;
+        }
+
+        tracing::info!("starting a keeper, because none answers ({connect_error})");
+        let is_first_try = self.last_try.is_none();
+        self.last_try = Some(Instant::now());
+        match start(state_dir, is_first_try) {
+            Ok(waiter) => self.waiter = Some(waiter),
+            Err(error) => tracing::error!("can't start a keeper: {error}"),
+        }
     }
 }
 
@@ -262,6 +280,7 @@ fn start(state_dir: &Path, is_first_try: bool) -> io::Result<JoinHandle<()>> {
         .stdout(Stdio::null())
         .stderr(log)
         .spawn()?;
+
     // The wait keeps a dead keeper from staying a zombie while this agent lives.
     std::thread::Builder::new()
         .name("keeper-wait".to_owned())

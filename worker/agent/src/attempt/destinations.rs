@@ -4,7 +4,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use proto::v1::{Cause, GetResultQuotaRequest, ResultQuota, job_service_client::JobServiceClient};
+use proto::v1::{
+    Cause, GetResultQuotaRequest, Output, ResultQuota, job_service_client::JobServiceClient,
+};
 use tokio::time::timeout;
 use worker_core::{AttemptError, Key, Task};
 
@@ -63,62 +65,59 @@ impl Destinations {
         session_record: &SessionRecord,
     ) -> Result<Option<ResultQuota>, AttemptError> {
         let key = task.key;
-        let owner = &task.job.owner;
         let outputs = plan.outputs(&Values::new(task)?)?;
-        // A task may never write an optional output, and then succeeds whatever its destination is.
-        for (position, output) in outputs
+        self.probe_required(key, plan, &outputs, session_record)
+            .await
+            .map_err(|failure| staging(Cause::StageOut, failure))?;
+
+        let grid_prefix = &session_record.grid_prefix;
+        let uses_quota = outputs
             .iter()
-            .enumerate()
-            .filter(|(_, output)| !output.optional)
-        {
-            let output = ResolvedOutput::new(output, plan.spec().current_staging);
-            let bucket = output.prefix.split('/').nth(2).unwrap_or_default();
-            let name = format!(
-                "{} {} {position} {bucket}",
-                session_record.cluster_id, key.job
-            );
-            // The cached refusal may be that of another task's prefix.
-            if self
-                .probes
-                .get(&name, self.probe(key, &output, session_record))
-                .await
-                .is_err()
-            {
-                self.probe(key, &output, session_record)
-                    .await
-                    .map_err(|failure| staging(Cause::StageOut, failure))?;
-            }
-        }
-        let counts = outputs
-            .iter()
-            .any(|output| output.to_grid && output.prefix.starts_with(&session_record.grid_prefix));
-        if !counts && plan.spec().nodes == 0 {
+            .any(|output| output.to_grid && output.prefix.starts_with(grid_prefix));
+        // A node's quota is asked for now, because the grid may no longer answer in its name when it has failed.
+        let is_node = plan.spec().nodes > 0;
+        if !uses_quota && !is_node {
             return Ok(None);
         }
-        let is_full = |quota: &ResultQuota| counts && quota.used_bytes >= quota.limit_bytes;
-        let mut quota = self.quota(key, owner).await;
-        if quota.as_ref().is_some_and(is_full) {
-            quota = self.ask_quota(key).await;
+
+        let recent = self.quota(key, &task.job.owner).await;
+        if !uses_quota || !recent.as_ref().is_some_and(is_full) {
+            return Ok(recent);
         }
-        let Some(ResultQuota {
-            used_bytes,
-            limit_bytes,
-            ..
-        }) = quota.filter(is_full)
-        else {
-            return Ok(quota);
-        };
-        let detail = format!(
-            "not started: its owner's results take {} MiB, and the quota is {} MiB; delete some with `millgrid job clean \
-             JOB`, or name a destination with `--out GLOB=s3://BUCKET/PREFIX/`",
-            used_bytes >> 20,
-            limit_bytes >> 20
-        );
-        Err(AttemptError {
-            cause: Cause::StageOut,
-            detail,
-            retryable: false,
-        })
+
+        // The owner may have deleted results since the cached answer.
+        match self.ask_quota(key).await {
+            Some(fresh) if is_full(&fresh) => Err(quota_error(&fresh)),
+            fresh => Ok(fresh),
+        }
+    }
+
+    /// Fails if the destination of a required output refuses an upload.
+    async fn probe_required(
+        &self,
+        key: Key,
+        plan: &Plan,
+        outputs: &[Output],
+        session_record: &SessionRecord,
+    ) -> Result<(), StageFailure> {
+        for (position, output) in outputs.iter().enumerate() {
+            // A task may never write an optional output, and then succeeds whatever its destination is.
+            if output.optional {
+                continue;
+            }
+
+            let resolved = ResolvedOutput::new(output, plan.spec().current_staging);
+            let bucket = resolved.prefix.split('/').nth(2).unwrap_or_default();
+            let cluster_id = &session_record.cluster_id;
+            let name = format!("{cluster_id} {} {position} {bucket}", key.job);
+
+            let probe = self.probe(key, &resolved, session_record);
+            if self.probes.get(&name, probe).await.is_err() {
+                // The cached refusal may be that of another task's prefix.
+                self.probe(key, &resolved, session_record).await?;
+            }
+        }
+        Ok(())
     }
 
     /// The quota of an attempt's owner; `None` if the grid doesn't answer, or has no place for results.
@@ -165,5 +164,23 @@ impl Destinations {
             }),
             _ => Ok(()),
         }
+    }
+}
+
+fn is_full(quota: &ResultQuota) -> bool {
+    quota.used_bytes >= quota.limit_bytes
+}
+
+fn quota_error(quota: &ResultQuota) -> AttemptError {
+    let detail = format!(
+        "not started: its owner's results take {} MiB, and the quota is {} MiB; delete some with `millgrid job clean \
+         JOB`, or name a destination with `--out GLOB=s3://BUCKET/PREFIX/`",
+        quota.used_bytes >> 20,
+        quota.limit_bytes >> 20
+    );
+    AttemptError {
+        cause: Cause::StageOut,
+        detail,
+        retryable: false,
     }
 }

@@ -1,14 +1,8 @@
 //! From a grant to a command line: placeholders, environment, script.
 
-use std::{
-    collections::HashMap,
-    os::unix::ffi::OsStrExt,
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-};
+mod values;
+
+use std::{collections::HashMap, os::unix::ffi::OsStrExt, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use proto::{
@@ -16,8 +10,9 @@ use proto::{
     template,
     v1::{GrantedJob, Input, JobSpec, Output, Resources},
 };
-use worker_core::{Key, Task, outputs::escaped};
+use worker_core::{Key, Task};
 
+pub use self::values::Values;
 use crate::{
     attempt::{
         fork_server::ForkServer,
@@ -38,6 +33,8 @@ const S3_INHERITED: [&str; 3] = [
     "AWS_SECRET_ACCESS_KEY",
     "AWS_SESSION_TOKEN",
 ];
+/// About as many variables as a launch adds to the inherited ones and the job's.
+const ADDED_VARIABLES: usize = 16;
 /// The time between SIGTERM and SIGKILL, unless the job says otherwise.
 const GRACE_MS: u64 = 30_000;
 /// The most cached plans, and the most bytes of their specs; beyond either the cache is cleared.
@@ -118,42 +115,27 @@ impl Text {
             Self::Template(text)
         }
     }
+
+    fn expand(&self, values: &Values<'_>) -> Result<Bytes, GrantError> {
+        match self {
+            Self::Fixed(bytes) => Ok(bytes.clone()),
+            Self::Template(template) => values.expand(template).map(Bytes::from),
+        }
+    }
 }
 
 impl Launcher {
     /// Takes what tasks inherit from the agent's environment and configuration.
     pub fn new(config: &Config, secrets: Secrets) -> Self {
-        let own = |name: &str| std::env::var_os(name).map(|value| entry(name, value.as_bytes()));
-        // Tasks of other users must not inherit the agent's `HOME`.
-        let has_home = config.task_users == TaskUsers::Worker;
-        let names = INHERITED.iter().filter(|name| has_home || **name != "HOME");
-        let mut inherited: Vec<Bytes> = names.filter_map(|name| own(name)).collect();
-        inherited.push(entry(
-            ENDPOINT_VARIABLE,
-            task_proxy::endpoint(config).as_bytes(),
-        ));
-        if let Some(endpoint) = &config.s3_endpoint {
-            inherited.push(entry("AWS_ENDPOINT_URL_S3", endpoint.as_bytes()));
-            inherited.extend(
-                S3_INHERITED
-                    .iter()
-                    .filter(|_| config.s3_share_credentials)
-                    .filter_map(|name| own(name)),
-            );
-            match &config.s3_region {
-                Some(region) => inherited.push(entry("AWS_REGION", region.as_bytes())),
-                None => inherited.extend(own("AWS_REGION")),
+        let inherited = inherited_variables(config);
+
+        let mut of_container = Vec::new();
+        if config.is_container {
+            for (name, value) in &container::environment::for_tasks(config) {
+                of_container.push(entry(name, value.as_bytes()));
             }
         }
-        let of_container = if config.is_container {
-            container::environment::for_tasks(config)
-        } else {
-            Vec::new()
-        };
-        let of_container = of_container
-            .iter()
-            .map(|(name, value)| entry(name, value.as_bytes()))
-            .collect();
+
         Self {
             inherited,
             of_container,
@@ -170,22 +152,65 @@ impl Launcher {
         {
             return Arc::clone(plan);
         }
+
         self.planned_bytes += job.encoded_len();
         if self.plans.len() >= PLANS || self.planned_bytes > PLANNED_BYTES {
             self.plans.clear();
             self.planned_bytes = job.encoded_len();
         }
+
         let has_image = job.spec.as_ref().is_some_and(|spec| spec.image.is_some());
-        let of_container = self.of_container.iter().filter(|_| !has_image);
-        let inherited = last_of_each(self.inherited.iter().chain(of_container).cloned().collect());
-        let plan = Arc::new(Plan::new(Arc::clone(job), &inherited, self.secrets));
+        let mut inherited = self.inherited.clone();
+        if !has_image {
+            inherited.extend_from_slice(&self.of_container);
+        }
+
+        let plan = Arc::new(Plan::new(
+            Arc::clone(job),
+            last_of_each(inherited),
+            self.secrets,
+        ));
         self.plans.insert(job.job_id, Arc::clone(&plan));
         plan
     }
 }
 
+/// The variables that all tasks get from the agent's environment and configuration.
+fn inherited_variables(config: &Config) -> Vec<Bytes> {
+    let mut variables = Vec::new();
+
+    // Tasks of other users must not inherit the agent's `HOME`.
+    let shares_home = config.task_users == TaskUsers::Worker;
+    for name in INHERITED {
+        if name != "HOME" || shares_home {
+            variables.extend(agent_variable(name));
+        }
+    }
+
+    let proxy = task_proxy::endpoint(config);
+    variables.push(entry(ENDPOINT_VARIABLE, proxy.as_bytes()));
+
+    if let Some(endpoint) = &config.s3_endpoint {
+        variables.push(entry("AWS_ENDPOINT_URL_S3", endpoint.as_bytes()));
+        if config.s3_share_credentials {
+            variables.extend(S3_INHERITED.into_iter().filter_map(agent_variable));
+        }
+        match &config.s3_region {
+            Some(region) => variables.push(entry("AWS_REGION", region.as_bytes())),
+            None => variables.extend(agent_variable("AWS_REGION")),
+        }
+    }
+    variables
+}
+
+/// A variable of the agent's own environment, as `NAME=value`.
+fn agent_variable(name: &str) -> Option<Bytes> {
+    let value = std::env::var_os(name)?;
+    Some(entry(name, value.as_bytes()))
+}
+
 impl Plan {
-    fn new(job: Arc<GrantedJob>, inherited: &[Bytes], secrets: Secrets) -> Self {
+    fn new(job: Arc<GrantedJob>, inherited: Vec<Bytes>, secrets: Secrets) -> Self {
         let default = JobSpec::default();
         let spec = job.spec.as_ref().unwrap_or(&default);
         let environment = spec
@@ -196,7 +221,7 @@ impl Plan {
         Self {
             argv: spec.command.iter().cloned().map(Text::new).collect(),
             environment,
-            inherited: inherited.to_vec(),
+            inherited,
             secrets,
             grace_ms: spec.grace.as_ref().map_or(GRACE_MS, milliseconds),
             job,
@@ -213,61 +238,98 @@ impl Plan {
         script: Option<&Path>,
         task_user: Option<&TaskUser>,
     ) -> Result<Launch, GrantError> {
-        let expand = |text: &Text| match text {
-            Text::Fixed(bytes) => Ok(bytes.clone()),
-            Text::Template(template) => values.expand(template).map(Bytes::from),
+        let task = values.task;
+        let spec = self.spec();
+        let argv = self.command_line(values, script)?;
+        let job_variables = self
+            .environment
+            .iter()
+            .map(|text| text.expand(values))
+            .collect::<Result<Vec<Bytes>, GrantError>>()?;
+
+        let mut env =
+            Vec::with_capacity(self.inherited.len() + job_variables.len() + ADDED_VARIABLES);
+        env.extend_from_slice(&self.inherited);
+        if let Some(task_user) = task_user {
+            env.extend(task_user.environment());
+        }
+
+        // A fork server serves many tasks, so it gets none of the variables that describe one.
+        let fork_server = if spec.fork_server.is_some() {
+            let server_env = [env.as_slice(), job_variables.as_slice()].concat();
+            let user = task_user.map_or(0, TaskUser::user);
+            ForkServer::of(
+                spec,
+                &self.job.owner,
+                task.resources,
+                &argv,
+                server_env,
+                user,
+            )
+        } else {
+            None
         };
+
+        self.add_task_variables(&mut env, task, work, scratch);
+        // The job's variables come last, so that they win.
+        env.extend(job_variables);
+
+        let directory = if spec.chdir.is_empty() {
+            work.to_string_lossy().into_owned()
+        } else {
+            spec.chdir.clone()
+        };
+        Ok(Launch {
+            argv,
+            env: last_of_each(env),
+            directory,
+            grace_ms: self.grace_ms,
+            resources: task.resources,
+            fork_server,
+        })
+    }
+
+    /// The script, if there is one, followed by the job's command. Empty only for a job whose image supplies the command.
+    fn command_line(
+        &self,
+        values: &Values<'_>,
+        script: Option<&Path>,
+    ) -> Result<Vec<Bytes>, GrantError> {
         let mut argv = Vec::with_capacity(self.argv.len() + 2);
         if let Some(path) = script {
-            if !self.spec().script.starts_with(b"#!") {
+            let names_interpreter = self.spec().script.starts_with(b"#!");
+            if !names_interpreter {
                 argv.push(Bytes::from_static(b"/bin/sh"));
             }
             argv.push(Bytes::copy_from_slice(path.as_os_str().as_bytes()));
         }
+
         for text in &self.argv {
-            argv.push(expand(text)?);
+            argv.push(text.expand(values)?);
         }
+
         if argv.is_empty() && self.spec().image.is_none() {
             return Err(GrantError::NoCommand);
         }
-        let task = values.task;
+        Ok(argv)
+    }
+
+    /// Adds the variables that describe one task.
+    fn add_task_variables(&self, env: &mut Vec<Bytes>, task: &Task, work: &Path, scratch: &Path) {
         let Resources {
             cpu_milli,
             memory_mib,
             gpus,
             ..
         } = task.resources;
-        let own = self
-            .environment
-            .iter()
-            .map(expand)
-            .collect::<Result<Vec<Bytes>, GrantError>>()?;
-        let mut env = Vec::with_capacity(self.inherited.len() + own.len() + 16);
-        env.extend(self.inherited.iter().cloned());
-        env.extend(task_user.map(TaskUser::environment).unwrap_or_default());
-        let shared = if self.spec().fork_server.is_some() {
-            [&env[..], &own].concat()
-        } else {
-            Vec::new()
-        };
-        let user = task_user.map_or(0, TaskUser::user);
-        let fork_server = ForkServer::of(
-            self.spec(),
-            &self.job.owner,
-            task.resources,
-            &argv,
-            shared,
-            user,
-        );
+        let threads = (cpu_milli / 1000).max(1);
+
         env.extend([
             entry("MILLGRID_JOB_ID", self.job.job_id.to_string().as_bytes()),
             entry("MILLGRID_CPUS", cpus(cpu_milli).as_bytes()),
             entry("MILLGRID_MEMORY_MIB", memory_mib.to_string().as_bytes()),
             entry("MILLGRID_GPUS", gpus.to_string().as_bytes()),
-            entry(
-                "OMP_NUM_THREADS",
-                (cpu_milli / 1000).max(1).to_string().as_bytes(),
-            ),
+            entry("OMP_NUM_THREADS", threads.to_string().as_bytes()),
             // Python buffers what it prints to a pipe, and loses that when it is stopped.
             Bytes::from_static(b"PYTHONUNBUFFERED=1"),
             entry("MILLGRID_TASK_INDEX", task.index.to_string().as_bytes()),
@@ -275,36 +337,17 @@ impl Plan {
             entry("MILLGRID_SCRATCH", scratch.as_os_str().as_bytes()),
             entry(TOKEN_VARIABLE, self.secrets.token(task.key).as_bytes()),
         ]);
+
         if !task.row.is_empty() {
             env.push(entry("MILLGRID_ENTRY", task.row.as_bytes()));
         }
         if let Some(checkpoint) = &self.spec().checkpoint {
-            env.push(entry(
-                "MILLGRID_CHECKPOINT",
-                work.join(&checkpoint.path).as_os_str().as_bytes(),
-            ));
+            let path = work.join(&checkpoint.path);
+            env.push(entry("MILLGRID_CHECKPOINT", path.as_os_str().as_bytes()));
         }
         if self.spec().project().is_some() {
             env.push(entry(PROJECT_VARIABLE, work.as_os_str().as_bytes()));
         }
-        // The user's variables come last, so that they win.
-        env.extend(own);
-        let chdir = &self.spec().chdir;
-        let directory = if chdir.is_empty() {
-            work.to_string_lossy().into_owned()
-        } else {
-            chdir.clone()
-        };
-        let grace_ms = self.grace_ms;
-        let resources = task.resources;
-        Ok(Launch {
-            argv,
-            env: last_of_each(env),
-            directory,
-            grace_ms,
-            resources,
-            fork_server,
-        })
     }
 
     /// The job's outputs with this task's values.
@@ -328,19 +371,20 @@ impl Plan {
         if task.key.attempt < 2 || self.spec().outputs.is_empty() {
             return Ok(Vec::new());
         }
-        let former = Task {
-            key: Key {
-                attempt: task.key.attempt - 1,
-                ..task.key
-            },
-            ..task.clone()
-        };
-        let values = Values::new(&former)?;
-        let former = |Output { prefix, .. }: &Output| match self.names_task(prefix) {
-            true => values.expand(prefix),
-            false => Ok(String::new()),
-        };
-        self.spec().outputs.iter().map(former).collect()
+
+        let mut previous = task.clone();
+        previous.key.attempt -= 1;
+        let values = Values::new(&previous)?;
+
+        let mut prefixes = Vec::new();
+        for output in &self.spec().outputs {
+            if self.names_task(&output.prefix) {
+                prefixes.push(values.expand(&output.prefix)?);
+            } else {
+                prefixes.push(String::new());
+            }
+        }
+        Ok(prefixes)
     }
 
     /// For each output, whether it is streamed to a prefix that is unique to the task.
@@ -352,6 +396,7 @@ impl Plan {
             .collect()
     }
 
+    /// Whether the placeholders of a prefix make it unique to one task.
     fn names_task(&self, prefix: &str) -> bool {
         let names = template::placeholders(prefix);
         // Row values may repeat; only the index identifies a task.
@@ -401,110 +446,43 @@ impl Launch {
     pub fn take_environment(&mut self, time_limit_ms: u64) -> Vec<Bytes> {
         let mut env = std::mem::take(&mut self.env);
         if time_limit_ms > 0 {
-            let deadline = (machine::wall_ms().max(0) as u64).saturating_add(time_limit_ms) / 1000;
+            let now_ms = machine::wall_ms().max(0) as u64;
+            let deadline = now_ms.saturating_add(time_limit_ms) / 1000;
             env.push(entry("MILLGRID_DEADLINE", deadline.to_string().as_bytes()));
         }
         env
     }
 }
 
-/// The values of one task's placeholders.
-#[derive(Debug)]
-pub struct Values<'a> {
-    task: &'a Task,
-    row: client::row::Row,
-    /// The address of node 0; empty until all nodes are ready.
-    pub main_address: &'a str,
-    inserted_bytes: AtomicUsize,
-}
-
-impl<'a> Values<'a> {
-    /// Reads the task's row.
-    pub fn new(task: &'a Task) -> Result<Self, GrantError> {
-        let row = client::row::Row::parse(&task.row)
-            .map_err(|error| GrantError::Row(error.to_string()))?;
-        Ok(Self {
-            task,
-            row,
-            main_address: "",
-            inserted_bytes: AtomicUsize::new(0),
-        })
-    }
-
-    /// Replaces the placeholders of a text.
-    pub fn expand(&self, text: &str) -> Result<String, GrantError> {
-        self.expand_by(text, |name| self.value(name))
-    }
-
-    /// Replaces the placeholders of a glob, escaping the values so that they match literally. In the legacy syntax
-    /// they are patterns.
-    fn expand_glob(&self, glob: &str) -> Result<String, GrantError> {
-        if self.task.job.legacy_syntax {
-            return self.expand(glob);
-        }
-        self.expand_by(glob, |name| self.value(name).map(|value| escaped(&value)))
-    }
-
-    fn expand_by(
-        &self,
-        text: &str,
-        value_of: impl Fn(&str) -> Option<String>,
-    ) -> Result<String, GrantError> {
-        let mut fits = true;
-        let value = |name: &str| {
-            let value = value_of(name)?;
-            fits = self
-                .inserted_bytes
-                .fetch_add(value.len(), Ordering::Relaxed)
-                + value.len()
-                <= INSERTED_BYTES;
-            fits.then_some(value)
-        };
-        let expanded = match self.task.job.legacy_syntax {
-            true => template::expand_halving(text, value),
-            false => template::expand(text, value),
-        };
-        expanded.map_err(|name| {
-            if fits {
-                GrantError::Placeholder(name)
-            } else {
-                GrantError::TooLong
-            }
-        })
-    }
-
-    fn value(&self, name: &str) -> Option<String> {
-        match name {
-            "index" => Some(self.task.index.to_string()),
-            "job" => Some(self.task.key.job.to_string()),
-            "attempt" => Some(self.task.key.attempt.to_string()),
-            proto::task_id::PLACEHOLDER => {
-                Some(proto::task_id::text(self.task.key.job, self.task.index))
-            }
-            proto::gang::MAIN_ADDRESS => {
-                Some(self.row.get(name).unwrap_or(self.main_address).to_owned())
-            }
-            _ => self.row.get(name).map(str::to_owned),
-        }
-    }
-}
-
 /// Keeps the last of entries with the same name, as the user's own come last.
 pub fn last_of_each(entries: Vec<Bytes>) -> Vec<Bytes> {
-    let names = entries
+    // The sort makes entries with the same name neighbours, in their original order.
+    let mut positions: Vec<_> = entries
         .iter()
-        .map(|entry| entry.split(|byte| *byte == b'=').next());
-    let mut names: Vec<_> = names.zip(0_usize..).collect();
-    names.sort_unstable();
+        .enumerate()
+        .map(|(position, entry)| (name_of(entry), position))
+        .collect();
+    positions.sort_unstable();
+
     let mut is_last = vec![true; entries.len()];
-    for pair in names.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
-        is_last[pair[0].1] = false;
+    for pair in positions.windows(2) {
+        let (name, position) = pair[0];
+        let (next_name, _) = pair[1];
+        if name == next_name {
+            is_last[position] = false;
+        }
     }
+
     entries
         .into_iter()
         .zip(is_last)
         .filter_map(|(entry, is_last)| is_last.then_some(entry))
         .collect()
+}
+
+/// The `NAME` of `NAME=value`.
+fn name_of(entry: &[u8]) -> &[u8] {
+    entry.split(|byte| *byte == b'=').next().unwrap_or_default()
 }
 
 fn entry(name: &str, value: &[u8]) -> Bytes {

@@ -46,6 +46,14 @@ struct Endpoints {
     all: Vec<Endpoint>,
 }
 
+/// A connection to one coordinator.
+#[derive(Debug, Clone)]
+pub struct Connection {
+    pub channel: Channel,
+    /// The coordinator's URL.
+    pub url: String,
+}
+
 /// The coordinators, and which of them is asked next.
 #[derive(Debug)]
 pub struct Coordinators {
@@ -55,8 +63,8 @@ pub struct Coordinators {
     files: client::CertificateFiles,
     endpoints: Mutex<Endpoints>,
     next: AtomicUsize,
-    /// The connection for the session's stream, with its URL.
-    session: Mutex<Option<(Channel, String)>>,
+    /// The connection for the session's stream.
+    session: Mutex<Option<Connection>>,
     /// The connection for all other calls.
     calls: Mutex<Option<Channel>>,
 }
@@ -127,35 +135,41 @@ impl Coordinators {
 
     /// The connection for the session's stream: the same as before, so that a change of leader costs no handshake;
     /// with `elsewhere` a new one, to another coordinator.
-    pub async fn session_channel(
-        &self,
-        elsewhere: bool,
-    ) -> Result<(Channel, String), ConnectError> {
+    pub async fn session_channel(&self, elsewhere: bool) -> Result<Connection, ConnectError> {
         let kept = self
             .session
             .lock()
             .expect("nothing panics under this lock")
-            .take()
-            .filter(|_| !elsewhere);
-        let channel = match kept {
-            Some(channel) => channel,
+            .take();
+        let usable = if elsewhere {
+            // The old connection is closed before the new one is made.
+            drop(kept);
+            None
+        } else {
+            kept
+        };
+
+        let connection = match usable {
+            Some(connection) => connection,
             None => self.connect(elsewhere).await?,
         };
-        *self.session.lock().expect("nothing panics under this lock") = Some(channel.clone());
-        Ok(channel)
+        self.keep(connection.clone());
+        Ok(connection)
     }
 
     /// A new connection; to another coordinator than the last time with `elsewhere`.
-    async fn connect(&self, elsewhere: bool) -> Result<(Channel, String), ConnectError> {
-        let index = match elsewhere {
-            true => self.next.fetch_add(1, Ordering::Relaxed) + 1,
-            false => self.next.load(Ordering::Relaxed),
+    async fn connect(&self, elsewhere: bool) -> Result<Connection, ConnectError> {
+        let index = if elsewhere {
+            self.next.fetch_add(1, Ordering::Relaxed) + 1
+        } else {
+            self.next.load(Ordering::Relaxed)
         };
         let endpoints = self.endpoints();
         let endpoint = &endpoints[index % endpoints.len()];
+
         let url = endpoint.uri().to_string();
         match endpoint.connect().await {
-            Ok(channel) => Ok((channel, url)),
+            Ok(channel) => Ok(Connection { channel, url }),
             Err(source) => Err(ConnectError::Unreachable {
                 endpoint: url,
                 source,
@@ -164,12 +178,20 @@ impl Coordinators {
     }
 
     /// Connects to `url`, if it is a configured coordinator other than `here`.
-    pub async fn elsewhere(&self, url: &str, here: &str) -> Option<(Channel, String)> {
-        let named = |endpoint: &&Endpoint| same(&endpoint.uri().to_string(), url);
+    pub async fn elsewhere(&self, url: &str, here: &str) -> Option<Connection> {
         let endpoints = self.endpoints();
-        let endpoint = endpoints.iter().find(named).filter(|_| !same(url, here))?;
+        let endpoint = endpoints
+            .iter()
+            .find(|endpoint| same(&endpoint.uri().to_string(), url))?;
+        if same(url, here) {
+            return None;
+        }
+
         match endpoint.connect().await {
-            Ok(channel) => Some((channel, endpoint.uri().to_string())),
+            Ok(channel) => Some(Connection {
+                channel,
+                url: endpoint.uri().to_string(),
+            }),
             Err(failure) => {
                 tracing::debug!(url, "no connection: {failure}");
                 None
@@ -178,8 +200,8 @@ impl Coordinators {
     }
 
     /// The next stream of the session goes over this connection.
-    pub fn keep(&self, channel: (Channel, String)) {
-        *self.session.lock().expect("nothing panics under this lock") = Some(channel);
+    pub fn keep(&self, connection: Connection) {
+        *self.session.lock().expect("nothing panics under this lock") = Some(connection);
     }
 
     /// A connection for calls beside the session's stream; kept until [`Self::discard`].
@@ -192,7 +214,9 @@ impl Coordinators {
         {
             return Ok(channel);
         }
-        let (channel, _) = self.connect(false).await?;
+
+        let elsewhere = false;
+        let channel = self.connect(elsewhere).await?.channel;
         *self.calls.lock().expect("nothing panics under this lock") = Some(channel.clone());
         Ok(channel)
     }

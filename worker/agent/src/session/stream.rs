@@ -16,7 +16,7 @@ use worker_core::Input;
 
 use crate::{
     core_loop::Event,
-    session::connection::{ConnectError, Coordinators},
+    session::connection::{ConnectError, Connection, Coordinators},
 };
 
 /// The response header with the leader's address, if that is another coordinator and has capacity for this worker.
@@ -45,34 +45,14 @@ impl Stream {
         // The channel needs no bound: reports wait for acknowledgements, and log data is asked for.
         let (messages, outgoing) = mpsc::unbounded_channel();
         let task = tokio::spawn(async move {
-            let elsewhere = match carry(number, elsewhere, &grid, outgoing, &events).await {
-                Ok(()) => true,
-                Err(End::Moved { endpoint }) => {
-                    tracing::debug!(
-                        stream = number,
-                        endpoint,
-                        "reconnecting directly to the leader"
-                    );
-                    false
-                }
-                Err(End::NotConnected(failure)) => {
-                    tracing::warn!(stream = number, "{failure}");
-                    true
-                }
-                Err(End::Closed(status)) if leader_changed(&status) => {
-                    tracing::info!(stream = number, "the leader changed");
-                    false
-                }
-                Err(End::Closed(status)) => {
-                    tracing::warn!(stream = number, "the stream to the grid ended: {status}");
-                    true
-                }
-            };
-            let _ = events.send(Event::Input(Input::StreamClosed {
+            let ended = carry(number, elsewhere, &grid, outgoing, &events).await;
+            let closed = Input::StreamClosed {
                 stream: number,
-                elsewhere,
-            }));
+                elsewhere: log_and_choose_next(number, ended),
+            };
+            let _ = events.send(Event::Input(closed));
         });
+
         Self {
             number,
             messages,
@@ -107,6 +87,33 @@ enum End {
     Closed(tonic::Status),
 }
 
+/// Logs why a stream has ended, and returns whether the next one should go to another coordinator.
+fn log_and_choose_next(number: u64, ended: Result<(), End>) -> bool {
+    match ended {
+        Ok(()) => true,
+        Err(End::Moved { endpoint }) => {
+            tracing::debug!(
+                stream = number,
+                endpoint,
+                "reconnecting directly to the leader"
+            );
+            false
+        }
+        Err(End::NotConnected(failure)) => {
+            tracing::warn!(stream = number, "{failure}");
+            true
+        }
+        Err(End::Closed(status)) if leader_changed(&status) => {
+            tracing::info!(stream = number, "the leader changed");
+            false
+        }
+        Err(End::Closed(status)) => {
+            tracing::warn!(stream = number, "the stream to the grid ended: {status}");
+            true
+        }
+    }
+}
+
 /// Whether the coordinator is well, and only lost the leader behind it.
 fn leader_changed(status: &tonic::Status) -> bool {
     status
@@ -115,6 +122,8 @@ fn leader_changed(status: &tonic::Status) -> bool {
         .is_some_and(|info| info.reason == ErrorReason::LeaderChanged)
 }
 
+/// Opens a stream, and passes its messages to the core until it ends. If the coordinator only relays to the leader, the
+/// stream is given up once a direct connection is ready.
 async fn carry(
     number: u64,
     elsewhere: bool,
@@ -122,19 +131,24 @@ async fn carry(
     outgoing: mpsc::UnboundedReceiver<WorkerMessage>,
     events: &mpsc::UnboundedSender<Event>,
 ) -> Result<(), End> {
-    let (channel, endpoint) = grid
+    let Connection {
+        channel,
+        url: endpoint,
+    } = grid
         .session_channel(elsewhere)
         .await
         .map_err(End::NotConnected)?;
     let mut client =
         WorkerSessionServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
     tracing::debug!(stream = number, endpoint, "connected");
+
     // The core must send first: a coordinator may not respond before it has read the first message.
     let _ = events.send(Event::Input(Input::StreamOpened { stream: number }));
     let response = client
         .session(UnboundedReceiverStream::new(outgoing))
         .await
         .map_err(End::Closed)?;
+
     let leader = response
         .metadata()
         .get(LEADER)
@@ -142,26 +156,33 @@ async fn carry(
         .unwrap_or_default()
         .to_owned();
     let mut incoming = response.into_inner();
-    let mut nearer = std::pin::pin!(grid.elsewhere(&leader, &endpoint));
-    let mut open = false;
-    let mut asked = false;
-    let mut found = None;
+
+    let mut connecting_to_leader = std::pin::pin!(grid.elsewhere(&leader, &endpoint));
+    let mut is_connecting = true;
+    let mut to_leader: Option<Connection> = None;
+    let mut is_session_open = false;
     loop {
         tokio::select! {
-            message = incoming.message() => match message.map_err(End::Closed)? {
-                Some(message) => {
-                    open |= matches!(message.message, Some(Message::Opened(_)));
-                    if events.send(Event::Input(Input::Received { stream: number, message })).is_err() {
-                        return Ok(());
-                    }
+            received = incoming.message() => {
+                let Some(message) = received.map_err(End::Closed)? else {
+                    return Ok(());
+                };
+                is_session_open |= matches!(message.message, Some(Message::Opened(_)));
+
+                let input = Input::Received { stream: number, message };
+                if events.send(Event::Input(input)).is_err() {
+                    return Ok(());
                 }
-                None => return Ok(()),
-            },
-            connection = &mut nearer, if !asked => (asked, found) = (true, connection),
+            }
+            connection = &mut connecting_to_leader, if is_connecting => {
+                is_connecting = false;
+                to_leader = connection;
+            }
         }
+
         // The session must be open here before it can be resumed at the leader.
-        if open && let Some(connection) = found.take() {
-            let endpoint = connection.1.clone();
+        if is_session_open && let Some(connection) = to_leader.take() {
+            let endpoint = connection.url.clone();
             grid.keep(connection);
             return Err(End::Moved { endpoint });
         }

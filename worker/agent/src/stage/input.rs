@@ -28,6 +28,7 @@ impl Stage {
             .buffered(MAX_REQUESTS)
             .try_collect()
             .await?;
+
         let downloads = self.allowance(owner);
         stream::iter(objects.into_iter().flatten())
             .map(|wanted| self.bring(directory, wanted, &downloads))
@@ -43,34 +44,33 @@ impl Stage {
         grid_prefix: &str,
     ) -> Result<Vec<InputRequest>, StageFailure> {
         if input.source.starts_with(proto::web::SCHEME) {
-            return Ok(vec![InputRequest::new(
-                Source::Web(input.source),
-                input.path,
-            )?]);
+            let request = InputRequest::new(Source::Web(input.source), input.path)?;
+            return Ok(vec![request]);
         }
+
         let url = ObjectUrl::parse(&input.source)?;
-        let job = input.job.filter(|_| !input.source.ends_with('/'));
+        let is_prefix = input.source.ends_with('/');
+        let job = if is_prefix { None } else { input.job };
         let stage = self.for_object(Use::Read, &url, job, grid_prefix)?;
-        if !input.source.ends_with('/') {
-            return Ok(vec![InputRequest::new(
-                Source::Object(url, input.etag, stage),
-                input.path,
-            )?]);
+        if !is_prefix {
+            let request = InputRequest::new(Source::Object(url, input.etag, stage), input.path)?;
+            return Ok(vec![request]);
         }
+
         let mut found = Vec::new();
         for (object, head) in self.list_with_heads(&input.source).await? {
             // A key that ends in a slash only marks a folder; and a prefix may contain the grid's own folder.
-            if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
-                self.check_folder(Use::Read, &object)?;
-                let path = format!(
-                    "{}/{}",
-                    input.path,
-                    object.key.strip_prefix(&url.key).unwrap_or(&object.key)
-                );
-                progress::expect(head.as_ref().map_or(0, |head| head.size));
-                found.push(InputRequest::new(Source::Listed(object, head), path)?);
+            if object.key.ends_with('/') || object.check_free(grid_prefix).is_err() {
+                continue;
             }
+            self.check_folder(Use::Read, &object)?;
+
+            let below_prefix = object.key.strip_prefix(&url.key).unwrap_or(&object.key);
+            let path = format!("{}/{below_prefix}", input.path);
+            progress::expect(head.as_ref().map_or(0, |head| head.size));
+            found.push(InputRequest::new(Source::Listed(object, head), path)?);
         }
+
         if found.is_empty() {
             return Err(StageFailure::permanent(
                 &input.source,
@@ -80,6 +80,7 @@ impl Stage {
         Ok(found)
     }
 
+    /// Gets one object into the cache, and from there into the task's directory.
     async fn bring(
         &self,
         directory: &Path,
@@ -95,9 +96,11 @@ impl Stage {
             Source::Listed(object, head) => self.fetch_listed(&object, None, head).await?,
             Source::Web(source) => self.fetch_from_web(&source, downloads).await?,
         };
+
         if self.inner.placer.link(&cached, directory, &path) {
             return Ok(());
         }
+
         let stage = self.clone();
         let directory = directory.to_owned();
         let target = path.clone();
@@ -107,6 +110,7 @@ impl Stage {
         })
         .await;
         drop(claim);
+
         match placed {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) if is_about_the_path(&error) => Err(StageFailure::permanent(

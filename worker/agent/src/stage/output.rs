@@ -1,6 +1,10 @@
 //! Uploads a task's outputs without making them visible yet.
 
-use std::{collections::HashMap, path::Path, time::Duration};
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use futures::{StreamExt, stream};
 use proto::{folders::Use, v1};
@@ -39,111 +43,99 @@ impl Stage {
         directory: &Path,
         user: u32,
         outputs: &[ResolvedOutput],
-        EarlierUploads {
+        earlier: EarlierUploads,
+        labels: &UploadLabels,
+        grid_prefix: &str,
+    ) -> Result<v1::Manifest, StageFailure> {
+        let EarlierUploads {
             former,
             mut streamed,
             node_start,
             quota_bytes,
-        }: EarlierUploads,
-        labels: &UploadLabels,
-        grid_prefix: &str,
-    ) -> Result<v1::Manifest, StageFailure> {
-        let rights =
-            move || Rights::of(user).map_err(|error| StageFailure::of_disk("outputs", &error));
-        if rights().map(|_rights| select::leaves_nothing(directory, outputs))? {
+        } = earlier;
+        let job = labels.job;
+        if leaves_nothing(directory, user, outputs)? {
             return Ok(v1::Manifest::default());
         }
-        let walked = directory.to_owned();
-        let wanted = outputs.to_vec();
-        let selected = tokio::task::spawn_blocking(move || {
-            let _rights = rights()?;
-            let mut selected = select::select(&walked, &wanted)?;
-            if let Some(start) = node_start {
-                selected.retain(|file| {
-                    !walked
-                        .join(&file.path)
-                        .metadata()
-                        .is_ok_and(|found| start.finds_staged(&found))
-                });
-            }
-            Ok::<_, StageFailure>(selected)
-        });
-        let selected = selected
-            .await
-            .map_err(|stopped| StageFailure::transient("outputs", stopped))??;
-        let stage_of = |file: &Selected| {
-            self.for_object(
-                Use::Write,
-                &file.object,
-                file.to_grid.then_some(labels.job),
-                grid_prefix,
-            )
-        };
-        let stages = selected
-            .iter()
-            .map(stage_of)
-            .collect::<Result<Vec<Stage>, _>>()?;
+
+        let selected =
+            select_files(directory.to_owned(), user, outputs.to_vec(), node_start).await?;
+        let stages = self.stages_for(&selected, job, grid_prefix)?;
         if let Some(quota_bytes) = quota_bytes {
-            check_size(
-                selected
-                    .iter()
-                    .filter(|file| file.object.is_result_of(labels.job, grid_prefix)),
-                quota_bytes,
-            )?;
+            let results = selected
+                .iter()
+                .filter(|file| file.object.is_result_of(job, grid_prefix));
+            check_size(results, quota_bytes)?;
         }
 
         if !former.is_empty() {
-            self.abort_former(
-                &selected,
-                outputs,
-                &former,
-                &streamed.upload_ids(),
-                labels.job,
-                grid_prefix,
-            )
-            .await;
+            let own_uploads = streamed.upload_ids();
+            self.abort_former(&selected, outputs, &former, &own_uploads, job, grid_prefix)
+                .await;
         }
-        selected.iter().for_each(|file| progress::expect(file.size));
+
+        for file in &selected {
+            progress::expect(file.size);
+        }
         let mut uploads = stream::iter(selected.into_iter().zip(stages))
             .map(move |(file, stage)| {
                 let begun = streamed.take(&file);
                 async move { stage.upload(directory, user, &file, labels, begun).await }
             })
             .buffered(MAX_REQUESTS);
+
         let mut entries = Vec::new();
-        let mut failed = None;
         while let Some(uploaded) = uploads.next().await {
             match uploaded {
                 Ok(entry) => entries.push(entry),
                 Err(failure) => {
-                    failed = Some(failure);
-                    break;
+                    drop(uploads);
+                    self.take_back_after_failure(entries, job, grid_prefix)
+                        .await;
+                    return Err(failure);
                 }
             }
         }
         drop(uploads);
-        let stored = match failed {
-            Some(failure) => Err(failure),
-            None => {
-                self.store_manifest(
-                    v1::Manifest {
-                        entries: entries.clone(),
-                        ..Default::default()
-                    },
-                    grid_prefix,
-                )
-                .await
-            }
+
+        let manifest = v1::Manifest {
+            entries: entries.clone(),
+            ..Default::default()
         };
+        let stored = self.store_manifest(manifest, grid_prefix).await;
         if stored.is_err() {
-            let stage = self.clone();
-            let job = labels.job;
-            let grid_prefix = grid_prefix.to_owned();
-            let aborts =
-                tokio::spawn(async move { stage.take_back(entries, job, &grid_prefix).await });
-            let _ = tokio::time::timeout(ABORT_TIMEOUT, aborts).await;
+            self.take_back_after_failure(entries, job, grid_prefix)
+                .await;
         }
         stored
+    }
+
+    /// For each file, the stage that may write it.
+    fn stages_for(
+        &self,
+        files: &[Selected],
+        job: u64,
+        grid_prefix: &str,
+    ) -> Result<Vec<Stage>, StageFailure> {
+        let mut stages = Vec::with_capacity(files.len());
+        for file in files {
+            let result_of = file.to_grid.then_some(job);
+            stages.push(self.for_object(Use::Write, &file.object, result_of, grid_prefix)?);
+        }
+        Ok(stages)
+    }
+
+    /// Aborts uploads in the background, and waits for that for at most [`ABORT_TIMEOUT`].
+    async fn take_back_after_failure(
+        &self,
+        entries: Vec<v1::ManifestEntry>,
+        job: u64,
+        grid_prefix: &str,
+    ) {
+        let stage = self.clone();
+        let grid_prefix = grid_prefix.to_owned();
+        let aborts = tokio::spawn(async move { stage.take_back(entries, job, &grid_prefix).await });
+        let _ = tokio::time::timeout(ABORT_TIMEOUT, aborts).await;
     }
 
     /// Aborts the uploads of a job's task.
@@ -200,6 +192,46 @@ impl Stage {
     }
 }
 
+/// Gives this thread the file permissions of the task's user, for as long as the result lives.
+fn rights_of(user: u32) -> Result<Option<Rights>, StageFailure> {
+    Rights::of(user).map_err(|error| StageFailure::of_disk("outputs", &error))
+}
+
+/// [`select::leaves_nothing`], as the task's user sees the directory.
+fn leaves_nothing(
+    directory: &Path,
+    user: u32,
+    outputs: &[ResolvedOutput],
+) -> Result<bool, StageFailure> {
+    let _rights = rights_of(user)?;
+    Ok(select::leaves_nothing(directory, outputs))
+}
+
+/// Finds the files to upload, on a blocking thread and as the task's user. See [`EarlierUploads::node_start`].
+async fn select_files(
+    directory: PathBuf,
+    user: u32,
+    outputs: Vec<ResolvedOutput>,
+    node_start: Option<StartTime>,
+) -> Result<Vec<Selected>, StageFailure> {
+    let walk = tokio::task::spawn_blocking(move || {
+        let _rights = rights_of(user)?;
+        let mut selected = select::select(&directory, &outputs)?;
+        if let Some(start) = node_start {
+            selected.retain(|file| !was_staged(&directory.join(&file.path), start));
+        }
+        Ok::<_, StageFailure>(selected)
+    });
+    walk.await
+        .map_err(|stopped| StageFailure::transient("outputs", stopped))?
+}
+
+fn was_staged(path: &Path, start: StartTime) -> bool {
+    path.metadata()
+        .is_ok_and(|found| start.finds_staged(&found))
+}
+
+/// Refuses results that exceed the owner's quota on their own.
 fn check_size<'a>(
     results: impl Iterator<Item = &'a Selected>,
     quota_bytes: u64,

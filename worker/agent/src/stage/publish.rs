@@ -59,25 +59,24 @@ impl Stage {
         labels: &UploadLabels,
         grid_prefix: &str,
     ) -> Result<Vec<String>, StageFailure> {
-        // Another attempt writes another manifest.
-        let entries = self.load_manifest(manifest, grid_prefix).await;
-        let entries = entries.map_err(|failure| StageFailure {
-            retryable: true,
-            ..failure
-        })?;
-        let stage_of = |entry: &v1::ManifestEntry| {
-            let object = ObjectUrl {
-                bucket: entry.bucket.clone(),
-                key: entry.key.clone(),
-            };
-            self.for_object(Use::Write, &object, Some(labels.job), grid_prefix)
-        };
-        let stages = entries
-            .iter()
-            .map(stage_of)
-            .collect::<Result<Vec<Stage>, _>>()?;
-        let recorded = (!manifest.reuse_key.is_empty()).then(|| entries.clone());
-        let etags: Result<Vec<String>, StageFailure> =
+        // A manifest that can't be loaded is no reason to fail the task: another attempt writes another one.
+        let entries = self
+            .load_manifest(manifest, grid_prefix)
+            .await
+            .map_err(|failure| StageFailure {
+                retryable: true,
+                ..failure
+            })?;
+
+        let mut stages = Vec::with_capacity(entries.len());
+        for entry in &entries {
+            let object = object_of(entry);
+            stages.push(self.for_object(Use::Write, &object, Some(labels.job), grid_prefix)?);
+        }
+
+        let is_for_reuse = !manifest.reuse_key.is_empty();
+        let recorded = is_for_reuse.then(|| entries.clone());
+        let completion: Result<Vec<String>, StageFailure> =
             stream::iter(entries.into_iter().zip(stages))
                 .map(|(entry, stage)| async move { stage.complete(&entry, labels).await })
                 .buffered(MAX_REQUESTS)
@@ -87,23 +86,27 @@ impl Stage {
             self.update_record(
                 manifest,
                 entries,
-                etags.as_deref().ok(),
+                completion.as_deref().ok(),
                 labels.job,
                 grid_prefix,
             )
             .await;
         }
-        let etags = etags?;
-        if manifest.hash.is_empty() {
+
+        let etags = completion?;
+        let is_inline = manifest.hash.is_empty();
+        if is_inline {
             return Ok(etags);
         }
+
         // Any error is retried. The objects are visible already, so failing would rerun the task for nothing.
         let store = || self.store_etags(etags.clone(), grid_prefix);
-        Ok(vec![
-            outage::retry(store, |failure: &StageFailure| Some(failure.detail.clone())).await?,
-        ])
+        let hash =
+            outage::retry(store, |failure: &StageFailure| Some(failure.detail.clone())).await?;
+        Ok(vec![hash])
     }
 
+    /// Makes one entry the current object at its key, and returns its ETag.
     async fn complete(
         &self,
         entry: &v1::ManifestEntry,
@@ -112,6 +115,7 @@ impl Stage {
         if entry.upload_id.is_empty() {
             return self.check_recorded(entry).await;
         }
+
         match self.complete_upload(entry, labels).await? {
             Completed {
                 etag,
@@ -130,10 +134,8 @@ impl Stage {
         if let Some(completed) = self.try_complete(entry).await {
             return Ok(completed);
         }
-        let object = ObjectUrl {
-            bucket: entry.bucket.clone(),
-            key: entry.key.clone(),
-        };
+
+        let object = object_of(entry);
         let request = |client: Client| {
             client
                 .complete_multipart_upload()
@@ -154,19 +156,21 @@ impl Stage {
             }
             Err(error) => error,
         };
+
         if let Some(etag) = Box::pin(self.completed_before(&object, labels)).await {
             return Ok(Completed::now(etag, None));
         }
+
         let failure = StageFailure::permanent(
             &object.to_string(),
             format!("cannot be completed: {}", describe(&error)),
         );
         let is_lost =
             trouble(&error) == S3ErrorKind::Missing && error.code() != Some("NoSuchBucket");
-        let retryable = is_lost
-            || error
-                .code()
-                .is_some_and(|code| UPLOAD_ERRORS.contains(&code));
+        let is_damaged = error
+            .code()
+            .is_some_and(|code| UPLOAD_ERRORS.contains(&code));
+        let retryable = is_lost || is_damaged;
         Err(StageFailure {
             retryable,
             ..failure
@@ -179,6 +183,13 @@ impl Stage {
         labels
             .are_in(output.metadata()?)
             .then(|| output.e_tag().unwrap_or_default().to_owned())
+    }
+}
+
+fn object_of(entry: &v1::ManifestEntry) -> ObjectUrl {
+    ObjectUrl {
+        bucket: entry.bucket.clone(),
+        key: entry.key.clone(),
     }
 }
 
