@@ -3,6 +3,7 @@
 pub(crate) mod cleanup;
 pub(crate) mod destinations;
 pub(crate) mod exec;
+pub(crate) mod fetch;
 pub(crate) mod fork_server;
 pub(crate) mod job_outputs;
 pub(crate) mod launch;

@@ -1,4 +1,4 @@
-//! The preparation of an attempt: directory, script, scratch, files and inputs.
+//! The preparation of an attempt: directory, script and scratch. [`super::fetch`] adds what comes from elsewhere.
 
 use std::{
     fs, io,
@@ -7,28 +7,25 @@ use std::{
 };
 
 use bytes::Bytes;
-use proto::{
-    archives::PROJECT_PATH,
-    v1::{Cause, Output, ResultQuota},
-};
+use proto::v1::{Cause, Output, ResultQuota};
 use rustix::fs::{AtFlags, unlinkat};
-use worker_core::{AttemptError, Key, Task};
+use worker_core::{AttemptError, Task};
 
 use crate::{
     attempt::{
         cleanup::{SCRIPT, Sweeper, WORK},
-        fork_server::ForkServer,
-        job_outputs,
         launch::{GrantError, Launch, Plan, Values},
     },
-    environment::{Environment, Environments, Request},
+    environment::Environment,
     files,
     image::Pulled,
     isolation::task_user::TaskUser,
     node::Place,
-    session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord},
-    stage::{Stage, StageFailure},
+    session::session_record::SessionRecord,
+    stage::StageFailure,
 };
+
+const SCRIPT_MODE: u32 = 0o700;
 
 /// The locations of an attempt's files.
 #[derive(Debug, Clone)]
@@ -78,29 +75,35 @@ impl From<GrantError> for AttemptError {
 
 /// Whether a task needs nothing but [`make`], which is quick enough to be done at once.
 pub fn is_plain(plan: &Plan) -> bool {
-    plan.spec().inputs.is_empty()
-        && !plan.spec().wants_reuse()
-        && plan.spec().files.is_empty()
-        && plan.spec().archives.is_empty()
-        && plan.spec().python_environment.is_none()
-        && plan.spec().image.is_none()
-        && plan.spec().secrets.is_empty()
-        && plan.spec().checkpoint.is_none()
-        && plan.spec().nodes == 0
+    let spec = plan.spec();
+    spec.inputs.is_empty()
+        && !spec.wants_reuse()
+        && spec.files.is_empty()
+        && spec.archives.is_empty()
+        && spec.python_environment.is_none()
+        && spec.image.is_none()
+        && spec.secrets.is_empty()
+        && spec.checkpoint.is_none()
+        && spec.nodes == 0
 }
 
 impl AttemptPaths {
     /// Gives the task what was made for it, once that is complete.
-    fn hand_over(&self, task: &Task) -> Result<(), AttemptError> {
-        let scratch = (task.resources.scratch_gib > 0).then_some(self.scratch.as_path());
-        let done = self.task_user.as_ref().map_or(Ok(()), |task_user| {
-            task_user.hand_over(&self.directory, scratch)
-        });
-        done.map_err(|error| system("give the task its directory", &error))
+    pub(super) fn hand_over(&self, task: &Task) -> Result<(), AttemptError> {
+        let Some(task_user) = &self.task_user else {
+            return Ok(());
+        };
+
+        let has_scratch = task.resources.scratch_gib > 0;
+        let scratch = has_scratch.then_some(self.scratch.as_path());
+        task_user
+            .hand_over(&self.directory, scratch)
+            .map_err(|error| system("give the task its directory", &error))
     }
 }
 
-/// Makes the directory and the script, and says how to start the task.
+/// Makes the directories and the script, and says how to start the task. A [plain](is_plain) task owns its directory
+/// afterwards.
 pub fn make(
     task: &Task,
     plan: &Plan,
@@ -109,33 +112,30 @@ pub fn make(
 ) -> Result<Ready, AttemptError> {
     let values = Values::new(task)?;
     let work = paths.directory.join(WORK);
-    let is_bare =
-        is_plain(plan) && plan.spec().script.is_empty() && task.resources.scratch_gib == 0;
-    let heir = paths
-        .task_user
-        .as_ref()
-        .filter(|_| is_bare && sweeper.inherit(&paths.directory));
-    let made = heir.map_or_else(
-        || sweeper.make(&paths.directory),
-        |task_user| task_user.pass_on(&paths.directory),
-    );
-    made.map_err(|error| system("make the task's directory", &error))?;
-    let scratch = if task.resources.scratch_gib > 0 {
+    let has_script = !plan.spec().script.is_empty();
+    let has_scratch = task.resources.scratch_gib > 0;
+
+    let stays_empty = is_plain(plan) && !has_script && !has_scratch;
+    let owner = make_directory(paths, stays_empty, sweeper)
+        .map_err(|error| system("make the task's directory", &error))?;
+
+    let scratch = if has_scratch {
         fs::create_dir_all(&paths.scratch)
             .map_err(|error| system("make the task's scratch directory", &error))?;
         paths.scratch.as_path()
     } else {
         work.as_path()
     };
-    let script = match plan.spec().script.is_empty() {
-        true => None,
-        false => {
-            let path = paths.directory.join(SCRIPT);
-            files::write(&path, &plan.spec().script, 0o700)
-                .map_err(|error| system("write the script", &error))?;
-            Some(path)
-        }
+
+    let script = if has_script {
+        let path = paths.directory.join(SCRIPT);
+        files::write(&path, &plan.spec().script, SCRIPT_MODE)
+            .map_err(|error| system("write the script", &error))?;
+        Some(path)
+    } else {
+        None
     };
+
     let launch = plan.launch(
         &values,
         &work,
@@ -143,9 +143,10 @@ pub fn make(
         script.as_deref(),
         paths.task_user.as_ref(),
     )?;
-    if is_plain(plan) && heir.is_none() {
+    if is_plain(plan) && owner == DirectoryOwner::Worker {
         paths.hand_over(task)?;
     }
+
     Ok(Ready {
         launch,
         image: None,
@@ -159,119 +160,40 @@ pub fn make(
     })
 }
 
-/// Brings what comes from elsewhere into the directory: the project, local files, other archives, inputs and the checkpoint,
-/// each over those before it. The files of its fork server go into the state directory.
-pub async fn fetch(
-    task: &Task,
-    plan: &Plan,
+#[derive(PartialEq, Eq)]
+enum DirectoryOwner {
+    Worker,
+    TaskUser,
+}
+
+/// Makes the attempt's directory. If the agent writes nothing into it, it may be one that a task of the same job has
+/// left, which passes straight to the new user.
+fn make_directory(
     paths: &AttemptPaths,
-    stage: &Stage,
-    blobs: &Blobs,
-    grid: &Arc<Coordinators>,
-    server: Option<(&ForkServer, &Path)>,
-) -> Result<(), AttemptError> {
-    let work = paths.directory.join(WORK);
-    if let Some((server, state_dir)) = server {
-        server.settle(state_dir, blobs).await?;
-    }
-    let grid_prefix = &paths.session_record.grid_prefix;
-    let owner = &task.job.owner;
-    if let Some(project) = plan.spec().project() {
-        stage
-            .unpack(&work, project, grid_prefix, owner)
-            .await
-            .map_err(|failure| staging(Cause::StageIn, failure))?;
-    }
-    for file in &plan.spec().files {
-        if !plan.spec().archives.is_empty() {
-            make_way(&work, &file.path);
-        }
-        if !server.is_some_and(|(server, state_dir)| server.share(state_dir, &work, file)) {
-            blobs.place(&work, file).await?;
-        }
-    }
-    for archive in plan
-        .spec()
-        .archives
-        .iter()
-        .filter(|archive| archive.path != PROJECT_PATH)
+    stays_empty: bool,
+    sweeper: &Sweeper,
+) -> io::Result<DirectoryOwner> {
+    if let Some(task_user) = &paths.task_user
+        && stays_empty
+        && sweeper.inherit(&paths.directory)
     {
-        stage
-            .unpack(&work, archive, grid_prefix, owner)
-            .await
-            .map_err(|failure| staging(Cause::StageIn, failure))?;
+        task_user.pass_on(&paths.directory)?;
+        return Ok(DirectoryOwner::TaskUser);
     }
-    let inputs =
-        job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
-    if !inputs.is_empty() {
-        let stage = stage.for_owner(grid, &paths.session_record, task.key).await;
-        let stage = stage.map_err(|failure| staging(Cause::StageIn, failure))?;
-        let staged = stage.stage_in(&work, &inputs, grid_prefix, owner).await;
-        staged.map_err(|failure| staging(Cause::StageIn, failure))?;
-    }
-    if let Some(checkpoint) = &plan.spec().checkpoint {
-        // All nodes get the checkpoint of node 0, since their own could be of different steps.
-        let key = if plan.is_later_node(task.key) {
-            Key {
-                ordinal: 0,
-                ..task.key
-            }
-        } else {
-            task.key
-        };
-        let restored = stage
-            .checkpoints(&paths.session_record, key)
-            .restore(&work, &checkpoint.path)
-            .await;
-        restored.map_err(|failure| staging(Cause::StageIn, failure))?;
-    }
-    let is_small =
-        inputs.is_empty() && plan.spec().archives.is_empty() && plan.spec().checkpoint.is_none();
-    if is_small || paths.task_user.is_none() {
-        return paths.hand_over(task);
-    }
-    // Inputs may be any number of files, so their owner is changed on a blocking thread.
-    let paths = paths.clone();
-    let task = task.clone();
-    let handed_over = tokio::task::spawn_blocking(move || paths.hand_over(&task)).await;
-    handed_over
-        .map_err(|stopped| system("give the task its directory", &io::Error::other(stopped)))?
+
+    sweeper.make(&paths.directory)?;
+    Ok(DirectoryOwner::Worker)
 }
 
 /// Removes the project's own file or link at a path, if there is one. What can't be removed fails the write that follows.
 pub fn make_way(work: &Path, path: &str) {
-    let path = work.join(path);
-    if let Some((Ok(parent), name)) = path.parent().map(files::directory).zip(path.file_name()) {
-        let _ = unlinkat(parent, name, AtFlags::empty());
+    let full_path = work.join(path);
+    if let Some(parent) = full_path.parent()
+        && let Some(name) = full_path.file_name()
+        && let Ok(directory) = files::directory(parent)
+    {
+        let _ = unlinkat(directory, name, AtFlags::empty());
     }
-}
-
-/// Puts the attempt into its Python environment, if its job has one. Call it last: a build needs the image and the secrets.
-pub async fn environment(
-    task: &Task,
-    plan: &Plan,
-    paths: &AttemptPaths,
-    stage: &Stage,
-    blobs: &Blobs,
-    environments: &Environments,
-    ready: &mut Ready,
-) -> Result<(), AttemptError> {
-    let spec = plan.spec();
-    let image = ready.image.as_deref();
-    let Some(wanted) = &crate::environment::wanted(spec) else {
-        return Ok(());
-    };
-    let request = Request {
-        task,
-        spec,
-        wanted,
-        paths,
-        image,
-        stage,
-        blobs,
-    };
-    ready.environment = Some(Box::pin(environments.provide(request, &mut ready.launch)).await?);
-    Ok(())
 }
 
 /// A failure of staging as the cause of an attempt's end.

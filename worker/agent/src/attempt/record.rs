@@ -6,11 +6,16 @@ use bytes::Bytes;
 use prost::Message;
 use proto::v1;
 use tokio::{sync::watch, task::AbortHandle};
-use worker_core::Key;
+use worker_core::{Key, Task};
 use worker_keeper::protocol;
 
 use crate::{
-    attempt::{launch::Launch, saver::Saver, task_proxy},
+    attempt::{
+        launch::{Launch, Plan},
+        prepare::Ready,
+        saver::Saver,
+        task_proxy,
+    },
     environment::Environment,
     image,
     node::Place,
@@ -91,6 +96,45 @@ impl Record {
         }
     }
 
+    /// Takes over the results of the attempt's preparation.
+    pub fn set_ready(&mut self, ready: Ready) {
+        let Ready {
+            launch,
+            image,
+            environment,
+            place,
+            outputs,
+            former,
+            reuse_key,
+            not_reused,
+            quota,
+        } = ready;
+
+        self.working = None;
+        self.scratch = launch.resources.scratch_gib > 0;
+        self.launch = Some(launch);
+        self.place = place;
+
+        self.memo.quota = quota;
+        self.memo.outputs = outputs;
+        self.memo.former = former;
+        self.memo.reuse_key = reuse_key;
+        self.memo.not_reused = not_reused;
+
+        self.memo.environment = match &environment {
+            Some(built) => built.name().to_owned(),
+            None => String::new(),
+        };
+        self.environment = environment;
+
+        if let Some(image) = image {
+            self.memo.image_digest = image.digest.0.to_vec().into();
+            self.memo.image_root.clone_from(&image.root.name);
+            self.image = Some(image.root);
+            self.isolation = Some(Box::new(image.isolation));
+        }
+    }
+
     /// Lets the attempt's process make a call, unless it has too many.
     pub fn admit_call(&mut self, answer: task_proxy::Admission) {
         if matches!(self.calls, Calls::None) {
@@ -137,16 +181,16 @@ pub struct AttemptMemo {
     /// The outputs, with their placeholders replaced.
     #[prost(message, repeated, tag = "3")]
     pub outputs: Vec<v1::Output>,
-    /// See [`crate::attempt::launch::Plan::former_prefixes`].
+    /// See [`Plan::former_prefixes`].
     #[prost(string, repeated, tag = "4")]
     pub former: Vec<String>,
-    /// See [`crate::attempt::launch::Plan::streams_alone`].
+    /// See [`Plan::streams_alone`].
     #[prost(bool, repeated, tag = "7")]
     pub streams_alone: Vec<bool>,
-    /// See [`crate::attempt::prepare::Ready::reuse_key`].
+    /// See [`Ready::reuse_key`].
     #[prost(bytes = "bytes", tag = "320")]
     pub reuse_key: Bytes,
-    /// See [`crate::attempt::prepare::Ready::not_reused`].
+    /// See [`Ready::not_reused`].
     #[prost(string, tag = "470")]
     pub not_reused: String,
     /// `JobSpec.current_staging`.
@@ -182,12 +226,36 @@ pub struct AttemptMemo {
     /// The [file time](crate::files::now_ns) of the start. Files that last changed before it were staged.
     #[prost(int64, tag = "9")]
     pub start_ns: i64,
-    /// See [`crate::attempt::prepare::Ready::quota`].
+    /// See [`Ready::quota`].
     #[prost(message, optional, tag = "10")]
     pub quota: Option<v1::ResultQuota>,
 }
 
 impl AttemptMemo {
+    /// The facts that are known at the grant.
+    pub fn new(task: &Task, plan: &Plan, user: u32) -> Self {
+        let spec = plan.spec();
+        let owner = if spec.outputs.is_empty() {
+            String::new()
+        } else {
+            task.job.owner.clone()
+        };
+
+        Self {
+            resources: Some(task.resources),
+            index: task.index,
+            user,
+            owner,
+            checkpoint: spec.checkpoint.clone(),
+            requeue_exit: spec.requeue_exit,
+            answers: spec.answers,
+            streams_alone: plan.streams_alone(),
+            current_staging: spec.current_staging,
+            nodes: spec.nodes,
+            ..Self::default()
+        }
+    }
+
     /// Whether the attempt with this key is a node of a multi-node job other than node 0.
     pub fn is_later_node(&self, key: Key) -> bool {
         self.nodes > 0 && key.ordinal > 0
@@ -203,13 +271,16 @@ impl AttemptMemo {
     /// runs are useless. Those of a process that has exited must stay, since the grid may have accepted their manifest.
     pub fn taken_over(mut self, has_exited: bool) -> Self {
         self.former.resize(self.outputs.len(), String::new());
-        for (position, (former, output)) in self.former.iter_mut().zip(&self.outputs).enumerate() {
-            if has_exited && *former == output.prefix {
-                former.clear();
-            } else if !has_exited
-                && former.is_empty()
-                && self.streams_alone.get(position) == Some(&true)
-            {
+
+        for (position, output) in self.outputs.iter().enumerate() {
+            let former = &mut self.former[position];
+            let streams_alone = self.streams_alone.get(position) == Some(&true);
+
+            if has_exited {
+                if *former == output.prefix {
+                    former.clear();
+                }
+            } else if former.is_empty() && streams_alone {
                 former.clone_from(&output.prefix);
             }
         }

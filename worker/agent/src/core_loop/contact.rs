@@ -6,7 +6,7 @@ use std::{
 };
 
 use worker_core::{Adopted, Checkpointing, End, Exit, Input, KeptSession, Key, OVER_LIMIT};
-use worker_keeper::protocol::{Welcome, from_agent, from_keeper};
+use worker_keeper::protocol::{Exited, Process, Started, Welcome, from_agent, from_keeper};
 
 use super::{Agent, Event, builds::is_build};
 use crate::{
@@ -62,13 +62,12 @@ impl Agent {
             OldKeeper::InUse => true,
             OldKeeper::Paused(since) => since.elapsed() >= PAUSE_NOTICE,
         };
-        if !is_due
-            || !self.records.is_empty()
-            || !self.publishing.is_empty()
-            || self.keeper.take().is_none()
-        {
+        let is_idle = self.records.is_empty() && self.publishing.is_empty();
+        if !is_due || !is_idle || self.keeper.is_none() {
             return;
         }
+
+        self.keeper = None;
         self.step(Input::KeeperLost);
         if self.users.is_some() {
             // A session keeps the labels that it began with, and those of the sandbox and of images are new.
@@ -107,69 +106,32 @@ impl Agent {
         self.find_keeper();
     }
 
+    /// Reads and handles the keeper's messages. `ready` is the result of waiting for its socket.
     pub(super) fn read_from_keeper(&mut self, ready: io::Result<()>) {
         let Some(keeper) = &mut self.keeper else {
             return;
         };
-        let arrived = ready.and_then(|()| keeper.read());
+        let read = ready.and_then(|()| keeper.read());
+
         // Messages that arrived before a read error are still handled.
-        loop {
-            let message = match self.keeper.as_mut().map(Keeper::take) {
-                Some(Ok(Some(message))) => message,
-                Some(Ok(None)) | None => break,
-                Some(Err(error)) => return self.lose_keeper(&error),
-            };
-            self.handle_keeper_message(message);
+        while let Some(keeper) = &mut self.keeper {
+            match keeper.take() {
+                Ok(Some(message)) => self.handle_keeper_message(message),
+                Ok(None) => break,
+                Err(error) => return self.lose_keeper(&error),
+            }
         }
-        if let Err(error) = arrived {
+
+        if let Err(error) = read {
             self.lose_keeper(&error);
         }
     }
 
-    pub(super) fn handle_keeper_message(&mut self, message: from_keeper::Message) {
+    fn handle_keeper_message(&mut self, message: from_keeper::Message) {
         match message {
             from_keeper::Message::Welcome(welcome) => self.welcome(welcome),
-            from_keeper::Message::Started(started) => {
-                if let Some(key) = keeper::core_key(started.key).filter(|key| !is_build(*key)) {
-                    self.begin_saves(key);
-                    self.begin_streaming(key);
-                    self.step(Input::Started {
-                        key,
-                        start_time_ms: started.start_time_ms,
-                    });
-                }
-            }
-            from_keeper::Message::Exited(exited) => {
-                if let Some(key) = keeper::core_key(exited.key) {
-                    if is_build(key) {
-                        return self.build_exited(key, exited.into());
-                    }
-                    // The core decides whether a last checkpoint is saved.
-                    if let Some(saver) = self
-                        .records
-                        .get(&key)
-                        .and_then(|record| record.saver.as_ref())
-                    {
-                        saver.stop();
-                    }
-                    self.warn_of_checkpoint(key);
-                    let exit = exited.into();
-                    // Only the logs of attempts that the core holds are ever needed.
-                    let mut exit = if self.core.holds(&key) {
-                        self.complete_exit(key, exit, None)
-                    } else {
-                        exit
-                    };
-                    if exit.end != End::ExitCode || exit.exit_code != 0 {
-                        self.check_disk_space();
-                        self.blame_for_disk(key, &mut exit);
-                        self.oom_kills
-                            .iter_mut()
-                            .for_each(|kills| kills.explain(&mut exit));
-                    }
-                    self.step(Input::Exited { key, exit });
-                }
-            }
+            from_keeper::Message::Started(started) => self.handle_started(started),
+            from_keeper::Message::Exited(exited) => self.handle_exited(exited),
             from_keeper::Message::Expired(_) => self.step(Input::Expired),
             from_keeper::Message::Fed(fed) => self.fed(&fed),
             // An upgrade has a connection of its own.
@@ -177,17 +139,68 @@ impl Agent {
         }
     }
 
-    /// Adds the cause to the exit of a sandboxed task that has failed on a disk which it had filled.
-    fn blame_for_disk(&self, key: Key, exit: &mut Exit) {
-        let is_unexplained =
-            matches!(exit.end, End::ExitCode | End::Signal) && !exit.detail.starts_with(OVER_LIMIT);
-        let Some(record) = self
-            .records
-            .get(&key)
-            .filter(|_| is_unexplained && self.sandbox.is_some())
-        else {
+    /// Begins the work that accompanies a running task, and tells the core.
+    fn handle_started(&mut self, started: Started) {
+        let Some(key) = keeper::core_key(started.key) else {
             return;
         };
+        if is_build(key) {
+            return;
+        }
+
+        self.begin_saves(key);
+        self.begin_streaming(key);
+
+        let start_time_ms = started.start_time_ms;
+        self.step(Input::Started { key, start_time_ms });
+    }
+
+    /// Adds what the agent knows to a task's exit, and tells the core.
+    fn handle_exited(&mut self, exited: Exited) {
+        let Some(key) = keeper::core_key(exited.key) else {
+            return;
+        };
+        let mut exit = Exit::from(exited);
+        if is_build(key) {
+            return self.build_exited(key, exit);
+        }
+
+        // The core decides whether a last checkpoint is saved.
+        if let Some(record) = self.records.get(&key)
+            && let Some(saver) = &record.saver
+        {
+            saver.stop();
+        }
+        self.warn_of_checkpoint(key);
+
+        // Only the logs of attempts that the core holds are ever needed.
+        if self.core.holds(&key) {
+            exit = self.complete_exit(key, exit, None);
+        }
+
+        let has_succeeded = exit.end == End::ExitCode && exit.exit_code == 0;
+        if !has_succeeded {
+            self.check_disk_space();
+            self.blame_for_disk(key, &mut exit);
+            if let Some(oom_kills) = &mut self.oom_kills {
+                oom_kills.explain(&mut exit);
+            }
+        }
+
+        self.step(Input::Exited { key, exit });
+    }
+
+    /// Adds the cause to the exit of a sandboxed task that has failed on a disk which it had filled.
+    fn blame_for_disk(&self, key: Key, exit: &mut Exit) {
+        let is_plain_failure = matches!(exit.end, End::ExitCode | End::Signal);
+        let is_explained = exit.detail.starts_with(OVER_LIMIT);
+        if !is_plain_failure || is_explained || self.sandbox.is_none() {
+            return;
+        }
+        let Some(record) = self.records.get(&key) else {
+            return;
+        };
+
         let scratch_gib = record.memo.resources.unwrap_or_default().scratch_gib;
         let disk = sandbox::disk(
             &self.config,
@@ -201,87 +214,42 @@ impl Agent {
         }
     }
 
+    /// Takes over the session and the processes that a keeper holds, and tells the core.
     pub(super) fn welcome(&mut self, mut welcome: Welcome) {
         self.drop_former_builds(&mut welcome.processes);
-        let standing = (welcome.session != 0).then_some(KeptSession {
-            session: welcome.session,
-            connection: welcome.connection,
-            deadline_ms: welcome.deadline_ms,
-        });
         tracing::info!(
             keeper = welcome.keeper_pid,
             session = welcome.session,
             processes = welcome.processes.len(),
             "keeper found"
         );
-        if standing.is_some_and(|standing| standing.session == self.session_record.session) {
-            // Ends that our predecessor didn't report are to be reported with their logs.
-            self.begin_uploads();
-            let kept = welcome
-                .processes
-                .iter()
-                .filter_map(|process| keeper::core_key(process.key));
-            let new = kept
-                .chain(self.left_logs.keys().copied())
-                .filter(|key| !self.records.contains_key(key))
-                .collect();
-            self.inherit_copies(new);
+
+        let has_session = welcome.session != 0;
+        if has_session && welcome.session == self.session_record.session {
+            self.resume_logs(&welcome.processes);
         }
+
         // This may be a new keeper, which knows no fork servers.
         self.servers_told.clear();
-        self.keeper_knows_images = welcome.images && welcome.volumes;
-        self.keeper_knows_mounts = welcome.mounts;
-        match (keeper::is_outdated(&welcome), self.old_keeper) {
-            (false, _) => self.old_keeper = OldKeeper::None,
-            (true, OldKeeper::None) => self.old_keeper = OldKeeper::InUse,
-            (true, OldKeeper::InUse | OldKeeper::Paused(_)) => {}
-        }
-        if self.users.is_some() {
-            self.pause_for_old_keeper();
-        }
+        self.note_keeper_release(&welcome);
         self.check_disk_space();
+
         let mut processes = Vec::with_capacity(welcome.processes.len());
         for process in welcome.processes {
-            let Some(key) = keeper::core_key(process.key) else {
-                continue;
-            };
-            let memo = AttemptMemo::read(&process.memo).taken_over(process.exited.is_some());
-            let directory = self.spools.directory(key);
-            let saves = memo.checkpoint.is_some() && !memo.is_later_node(key);
-            let adopted = Adopted {
-                key,
-                resources: memo.resources.unwrap_or_default(),
-                outputs: !memo.outputs.is_empty(),
-                checkpoint: saves.then_some(Checkpointing {
-                    requeue_exit: memo.requeue_exit,
-                }),
-                is_node: memo.nodes > 0,
-                lost_command: memo.nodes > 0 && node::is_entered(&directory),
-                start_time_ms: process.start_time_ms,
-                after: keeper::core_key(process.after),
-                exit: None,
-            };
-            let image = self.images.adopt(&memo.image_root);
-            let environment = self.environments.adopt(&memo.environment);
-            self.records.entry(key).or_insert_with(|| Record {
-                image,
-                environment,
-                ..Record::new(directory, memo)
-            });
-            self.spools.open(key);
-            let left = self.take_left_log(key);
-            let exit = process
-                .exited
-                .map(|exited| self.complete_exit(key, exited.into(), left));
-            if exit.is_none() {
-                self.begin_saves(key);
-                self.begin_streaming(key);
+            if let Some(key) = keeper::core_key(process.key) {
+                processes.push(self.adopt(key, process));
             }
-            processes.push(Adopted { exit, ..adopted });
         }
         self.keep_left_logs();
         self.sweep_leftovers();
         self.credentials.resume(&self.staging);
+
+        let standing = has_session.then_some(KeptSession {
+            session: welcome.session,
+            connection: welcome.connection,
+            deadline_ms: welcome.deadline_ms,
+        });
+        // The number of orders that may wait behind a running process.
         let follows = if welcome.chains {
             worker_core::keeper::CHAIN
         } else {
@@ -292,5 +260,77 @@ impl Agent {
             processes,
             follows,
         });
+    }
+
+    /// Goes on with the log uploads of the session, so that ends which the previous agent didn't report have their logs.
+    fn resume_logs(&mut self, processes: &[Process]) {
+        self.begin_uploads();
+
+        let in_keeper = processes
+            .iter()
+            .filter_map(|process| keeper::core_key(process.key));
+        let with_left_logs = self.left_logs.keys().copied();
+        let without_record = in_keeper
+            .chain(with_left_logs)
+            .filter(|key| !self.records.contains_key(key))
+            .collect();
+        self.inherit_copies(without_record);
+    }
+
+    /// Notes what the keeper's release can do, and pauses if tasks need an isolation that it lacks.
+    fn note_keeper_release(&mut self, welcome: &Welcome) {
+        self.keeper_knows_images = welcome.images && welcome.volumes;
+        self.keeper_knows_mounts = welcome.mounts;
+
+        if !keeper::is_outdated(welcome) {
+            self.old_keeper = OldKeeper::None;
+        } else if self.old_keeper == OldKeeper::None {
+            self.old_keeper = OldKeeper::InUse;
+        }
+
+        if self.users.is_some() {
+            self.pause_for_old_keeper();
+        }
+    }
+
+    /// Rebuilds the record of one of the keeper's processes from its memo, and describes the process for the core.
+    fn adopt(&mut self, key: Key, process: Process) -> Adopted {
+        let memo = AttemptMemo::read(&process.memo).taken_over(process.exited.is_some());
+        let directory = self.spools.directory(key);
+
+        let is_node = memo.nodes > 0;
+        let saves_checkpoints = memo.checkpoint.is_some() && !memo.is_later_node(key);
+        let mut adopted = Adopted {
+            key,
+            resources: memo.resources.unwrap_or_default(),
+            outputs: !memo.outputs.is_empty(),
+            checkpoint: saves_checkpoints.then_some(Checkpointing {
+                requeue_exit: memo.requeue_exit,
+            }),
+            is_node,
+            lost_command: is_node && node::is_entered(&directory),
+            start_time_ms: process.start_time_ms,
+            after: keeper::core_key(process.after),
+            exit: None,
+        };
+
+        let image = self.images.adopt(&memo.image_root);
+        let environment = self.environments.adopt(&memo.environment);
+        self.records.entry(key).or_insert_with(|| Record {
+            image,
+            environment,
+            ..Record::new(directory, memo)
+        });
+        self.spools.open(key);
+
+        let left = self.take_left_log(key);
+        match process.exited {
+            Some(exited) => adopted.exit = Some(self.complete_exit(key, exited.into(), left)),
+            None => {
+                self.begin_saves(key);
+                self.begin_streaming(key);
+            }
+        }
+        adopted
     }
 }

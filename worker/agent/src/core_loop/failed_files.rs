@@ -12,6 +12,14 @@ use crate::{
     stage::{ResolvedOutput, failed_files::FailedAttempt},
 };
 
+/// A failed node whose files are being uploaded. Its directory must stay until that is done.
+pub(super) enum FailedNode {
+    /// The core still holds the attempt.
+    Held,
+    /// The core has discarded the attempt; `logs` says whether its logs are wanted.
+    Discarded { logs: bool },
+}
+
 impl Agent {
     pub(super) fn keep_files(&mut self, key: Key, cause: Cause, exit_code: i32) {
         let done = move |note| Event::Input(Input::FilesKept { key, note });
@@ -58,7 +66,7 @@ impl Agent {
             }
         };
         if is_node {
-            self.failed_nodes.insert(key, None);
+            self.failed_nodes.insert(key, FailedNode::Held);
         }
         let stage = self.stage.clone();
         let keep = async move { done(stage.keep_files(attempt, quota).await) };

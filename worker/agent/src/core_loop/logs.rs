@@ -1,5 +1,7 @@
 //! Logs of attempts: measured when their process ends, stored, and let go.
 
+use std::{collections::BTreeMap, io, path::Path};
+
 use bytes::Bytes;
 use log_format::proof::{Chunks, proof};
 use worker_core::{Exit, Input, Key};
@@ -8,17 +10,36 @@ use super::{Agent, EVENTS, Event};
 use crate::{
     attempt::{
         cleanup::{STDERR, STDOUT},
-        record::{Calls, Logs},
+        record::{Calls, Logs, Record},
     },
     files,
     session::session_record::SessionRecord,
-    stage::logs::{LeftLog, LogUploads, are_long, hashes},
+    stage::logs::{LeftLog, Leftover, LogUploads, are_long, hashes},
 };
 
 /// A longer standard output is in the log alone.
 const ANSWER_BYTES: u64 = proto::limits::ANSWER_BYTES as u64;
 
+/// A log that a previous agent has assigned to a bundle, and not stored.
+pub(super) struct BundledLog {
+    bundle: u32,
+    log: LeftLog,
+}
+
+/// The logs of a previous agent's unfinished uploads.
+pub(super) fn by_attempt(leftovers: &[Leftover]) -> BTreeMap<Key, BundledLog> {
+    let mut logs = BTreeMap::new();
+    for leftover in leftovers {
+        let bundle = leftover.bundle;
+        for &log in &leftover.logs {
+            logs.insert(Key::from(log.key), BundledLog { bundle, log });
+        }
+    }
+    logs
+}
+
 impl Agent {
+    /// Notes that an attempt's logs are on S3. If the attempt is discarded already, its last files go now.
     pub(super) fn logs_safe(&mut self, key: Key) {
         if let Some(record) = self.records.get_mut(&key) {
             record.logs = Logs::Safe;
@@ -41,13 +62,14 @@ impl Agent {
         self.begin_uploads();
     }
 
+    /// Starts the log uploads of the session, unless they run or the session has no place on S3.
     pub(super) fn begin_uploads(&mut self) {
-        if self.uploads.is_some()
-            || self.session_record.session == 0
-            || self.session_record.grid_prefix.is_empty()
-        {
+        let has_place =
+            self.session_record.session != 0 && !self.session_record.grid_prefix.is_empty();
+        if self.uploads.is_some() || !has_place {
             return;
         }
+
         let SessionRecord {
             session,
             grid_prefix,
@@ -58,11 +80,13 @@ impl Agent {
         if self.reclaim_ms.is_some() {
             uploads.hurry();
         }
+
         uploads.resume(std::mem::take(&mut self.leftovers), |key| {
             let directory = self.spools.directory(key.into());
             (directory.join(STDOUT), directory.join(STDERR))
         });
         self.uploads = Some(uploads);
+
         let events = self.events.clone();
         self.staging.spawn(async move {
             let mut batch = Vec::new();
@@ -87,8 +111,10 @@ impl Agent {
         (exit.stdout_bytes, exit.stderr_bytes) = self.spools.close(key);
         if let Some(left) = left {
             // The recorded lengths may have been reported already, and are what is uploaded.
-            (exit.stdout_bytes, exit.stderr_bytes) = (left.stdout, left.stderr);
+            exit.stdout_bytes = left.stdout;
+            exit.stderr_bytes = left.stderr;
         }
+
         let Some(record) = self.records.get_mut(&key) else {
             return exit;
         };
@@ -101,44 +127,25 @@ impl Agent {
         if let Some(streamer) = &record.streamer {
             streamer.stop();
         }
-        let long = are_long(exit.stdout_bytes, exit.stderr_bytes);
-        exit.unproven = long && !self.session_record.grid_prefix.is_empty();
-        if !long {
-            let read = |name, length| match length {
-                0 => Ok(Vec::new()),
-                length => files::read_start(&record.directory.join(name), length),
-            };
-            match (
-                read(STDOUT, exit.stdout_bytes),
-                read(STDERR, exit.stderr_bytes),
-            ) {
-                (Ok(stdout), Ok(stderr)) => {
-                    let hashes = [Chunks::of(&stdout), Chunks::of(&stderr)].concat();
-                    exit.log_proof = log_proof(key, exit.stdout_bytes, exit.stderr_bytes, &hashes);
-                    // A client that gets no answer falls back to the log.
-                    exit.answer = (record.memo.answers
-                        && exit.stdout_bytes <= ANSWER_BYTES
-                        && exit.lost_bytes == 0)
-                        .then(|| stdout.into());
-                }
-                (Err(error), _) | (_, Err(error)) => {
-                    tracing::warn!(attempt = %key, "can't read its log: {error}")
-                }
-            }
+
+        // Long logs are proven later, by `prove_logs`.
+        let is_long = are_long(exit.stdout_bytes, exit.stderr_bytes);
+        exit.unproven = is_long && !self.session_record.grid_prefix.is_empty();
+        if !is_long && let Err(error) = add_proof_and_answer(key, record, &mut exit) {
+            tracing::warn!(attempt = %key, "can't read its log: {error}");
         }
-        if exit.stdout_bytes + exit.stderr_bytes > 0
+
+        let has_output = exit.stdout_bytes + exit.stderr_bytes > 0;
+        if has_output
             && record.logs == Logs::Spooled
             && let Some(uploads) = &self.uploads
         {
+            let stdout = (record.directory.join(STDOUT), exit.stdout_bytes);
+            let stderr = (record.directory.join(STDERR), exit.stderr_bytes);
+            record.bundle = uploads.assign(key.into(), stdout, stderr, exit.run_ms);
             record.logs = Logs::Leaving;
-            let spool = |name, length| (record.directory.join(name), length);
-            let stdout = spool(STDOUT, exit.stdout_bytes);
-            let stderr = spool(STDERR, exit.stderr_bytes);
-            exit.log_bundle = uploads.assign(key.into(), stdout, stderr, exit.run_ms);
-            record.bundle = exit.log_bundle;
-        } else {
-            exit.log_bundle = record.bundle;
         }
+        exit.log_bundle = record.bundle;
         exit
     }
 
@@ -150,6 +157,7 @@ impl Agent {
             (directory.join(STDERR), stderr_bytes),
         ];
         let events = self.events.clone();
+
         self.staging.spawn_blocking(move || {
             let log_proof = match hashes(&spools) {
                 Ok(hashes) => log_proof(key, stdout_bytes, stderr_bytes, &hashes),
@@ -164,11 +172,12 @@ impl Agent {
 
     /// Takes over a previous agent's log assignment, which may have been reported with the attempt's end already.
     pub(super) fn take_left_log(&mut self, key: Key) -> Option<LeftLog> {
-        let (bundle, left) = self.left_logs.remove(&key)?;
+        let BundledLog { bundle, log } = self.left_logs.remove(&key)?;
         if let Some(record) = self.records.get_mut(&key) {
-            (record.logs, record.bundle) = (Logs::Leaving, bundle);
+            record.logs = Logs::Leaving;
+            record.bundle = bundle;
         }
-        Some(left)
+        Some(log)
     }
 
     /// Keeps the directories of attempts that the keeper has forgotten, but whose logs are not uploaded yet.
@@ -178,6 +187,29 @@ impl Agent {
             self.lingering.insert(key, self.spools.directory(key));
         }
     }
+}
+
+/// Reads short logs, and adds their proof to the exit. A function's result is added too, if it is whole and small.
+fn add_proof_and_answer(key: Key, record: &Record, exit: &mut Exit) -> io::Result<()> {
+    let stdout = read_spool(&record.directory, STDOUT, exit.stdout_bytes)?;
+    let stderr = read_spool(&record.directory, STDERR, exit.stderr_bytes)?;
+
+    let hashes = [Chunks::of(&stdout), Chunks::of(&stderr)].concat();
+    exit.log_proof = log_proof(key, exit.stdout_bytes, exit.stderr_bytes, &hashes);
+
+    // A client that gets no answer falls back to the log.
+    let has_answer =
+        record.memo.answers && exit.stdout_bytes <= ANSWER_BYTES && exit.lost_bytes == 0;
+    exit.answer = has_answer.then(|| stdout.into());
+    Ok(())
+}
+
+/// The first `length` bytes of a spool. An empty one may not exist.
+fn read_spool(directory: &Path, name: &str, length: u64) -> io::Result<Vec<u8>> {
+    if length == 0 {
+        return Ok(Vec::new());
+    }
+    files::read_start(&directory.join(name), length)
 }
 
 /// The proof of an attempt's logs; empty if it wrote nothing, which saves space in the grid's state.

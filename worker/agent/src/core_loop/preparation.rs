@@ -1,0 +1,199 @@
+//! Prepares a granted attempt: makes its record and its directory, and starts the work that has to wait for others.
+
+use std::{io, path::Path, sync::Arc};
+
+use futures::FutureExt;
+use worker_core::{AttemptError, Key, Task};
+
+use super::{Agent, Event, work::QUICK_FILES};
+use crate::{
+    attempt::{
+        destinations::Destinations,
+        fetch::{Fetch, NodeNetwork},
+        launch::Plan,
+        prepare::{self, AttemptPaths, Ready},
+        record::{AttemptMemo, Record},
+        reuse::Lookup,
+        secrets::SecretSources,
+    },
+    image::ImageRequest,
+    isolation::task_user::TaskUser,
+    node::overrides,
+};
+
+impl Agent {
+    /// Begins an attempt's preparation. It ends with [`Event::Prepared`], unless recorded outputs are reused.
+    pub(super) fn prepare(&mut self, task: Arc<Task>) {
+        let key = task.key;
+        let plan = self.launcher.plan(&overrides::job_of(&task));
+        let directory = self.spools.directory(key);
+
+        // An attempt that gets no user needs a record too, to be reported and discarded.
+        let assigned = self.assign_user(&task, &plan, &directory);
+        let user = match &assigned {
+            Ok(Some(task_user)) => task_user.user(),
+            Ok(None) | Err(_) => 0,
+        };
+        let memo = AttemptMemo::new(&task, &plan, user);
+        self.records
+            .insert(key, Record::new(directory.clone(), memo));
+        self.spools.open(key);
+
+        let task_user = match assigned {
+            Ok(task_user) => task_user,
+            Err(error) => {
+                let failure = prepare::system("find a user for the task", &error);
+                return self.at_once.push_back(Event::Prepared(key, Err(failure)));
+            }
+        };
+        let paths = AttemptPaths {
+            directory,
+            scratch: self.config.scratch.join(key.to_string()),
+            session_record: self.session_record.clone(),
+            task_user,
+        };
+        let ready = match prepare::make(&task, &plan, &paths, &self.sweeper) {
+            Ok(ready) => ready,
+            Err(failure) => return self.at_once.push_back(Event::Prepared(key, Err(failure))),
+        };
+
+        if !prepare::is_plain(&plan) {
+            return self.begin_fetch(task, plan, paths, ready);
+        }
+
+        let prepared = Event::Prepared(key, Ok(ready));
+        if Destinations::are_checked(&plan) {
+            let checked = self.after_check(task, plan, std::future::ready(prepared));
+            let quick = true;
+            self.work_on(key, "checks its outputs' destinations", checked, quick);
+        } else {
+            self.at_once.push_back(prepared);
+        }
+    }
+
+    /// Chooses the user and the home of a task; `None` if tasks run as the worker.
+    fn assign_user(
+        &mut self,
+        task: &Task,
+        plan: &Plan,
+        directory: &Path,
+    ) -> io::Result<Option<TaskUser>> {
+        let Some(users) = &mut self.users else {
+            return Ok(None);
+        };
+
+        // A fork server and a Python environment both serve many tasks, which therefore need the same user.
+        // The Python package sets the variable for an `Env`.
+        let spec = plan.spec();
+        let has_environment =
+            spec.python_environment.is_some() || spec.env.contains_key("MILLGRID_ENV");
+        let shares_user = spec.fork_server.is_some() || has_environment;
+        users
+            .assign(&task.job.owner, shares_user, directory)
+            .map(Some)
+    }
+
+    /// Starts the rest of a preparation: the check of the destinations, the look-up for reuse, and then the fetch.
+    fn begin_fetch(&mut self, task: Arc<Task>, plan: Arc<Plan>, paths: AttemptPaths, ready: Ready) {
+        let key = task.key;
+        let spec = plan.spec();
+        let image =
+            ImageRequest::of(&self.images, &task, &paths, &self.stage, &self.grid).map(Arc::new);
+        let lookup = spec
+            .wants_reuse()
+            .then(|| self.lookup(&task, image.clone()));
+        let network = (spec.nodes > 0).then(|| NodeNetwork {
+            address: self.config.address,
+            endpoints: self.config.endpoints.clone(),
+        });
+
+        let quick = spec.files.len() <= QUICK_FILES && image.is_none() && lookup.is_none();
+        let activity = if image.is_some() {
+            "fetches its image and inputs"
+        } else {
+            "fetches its inputs"
+        };
+
+        let fetch = Fetch {
+            task: Arc::clone(&task),
+            plan: Arc::clone(&plan),
+            paths,
+            image,
+            network,
+            stage: self.stage.clone(),
+            blobs: self.blobs.clone(),
+            grid: Arc::clone(&self.grid),
+            state_dir: self.config.state_dir.clone(),
+            secret_sources: SecretSources::new(&self.config),
+            environments: Arc::clone(&self.environments),
+            events: self.events.clone(),
+        };
+        let preparation = match lookup {
+            Some(lookup) => lookup.or_prepare(Box::pin(fetch.run(ready))).boxed(),
+            None => fetch.run(ready).boxed(),
+        };
+
+        let checked = self.after_check(task, plan, preparation);
+        self.work_on(key, activity, checked, quick);
+    }
+
+    fn lookup(&mut self, task: &Arc<Task>, image: Option<Arc<ImageRequest>>) -> Lookup {
+        Lookup {
+            image,
+            task: Arc::clone(task),
+            plan: self.launcher.plan(&task.job),
+            stage: self.stage.clone(),
+            grid: Arc::clone(&self.grid),
+            secret_sources: SecretSources::new(&self.config),
+            labels: self.labels(task.key, task.index),
+            session_record: self.session_record.clone(),
+        }
+    }
+
+    /// Runs `preparation`, unless the task's outputs would be refused. Adds the owner's quota to its result.
+    fn after_check<F: Future<Output = Event>>(
+        &self,
+        task: Arc<Task>,
+        plan: Arc<Plan>,
+        preparation: F,
+    ) -> impl Future<Output = Event> + use<F> {
+        let check = Destinations::are_checked(&plan)
+            .then(|| (Arc::clone(&self.destinations), self.session_record.clone()));
+
+        async move {
+            let Some((destinations, session_record)) = check else {
+                return preparation.await;
+            };
+            let quota = match destinations.check(&task, &plan, &session_record).await {
+                Ok(quota) => quota,
+                Err(failure) => return Event::Prepared(task.key, Err(failure)),
+            };
+
+            let mut event = preparation.await;
+            if let Event::Prepared(_, Ok(ready)) = &mut event {
+                ready.quota = quota;
+            }
+            event
+        }
+    }
+
+    /// Stores a successful preparation in the attempt's record, where the start finds it.
+    pub(super) fn store_prepared(
+        &mut self,
+        key: Key,
+        result: Result<Ready, AttemptError>,
+    ) -> Result<(), AttemptError> {
+        let ready = result?;
+        if ready.image.is_some() && !self.keeper_knows_images {
+            let why = io::Error::other(
+                "its keeper is of an earlier release; drain the worker and restart both",
+            );
+            return Err(prepare::system("run an image", &why));
+        }
+
+        if let Some(record) = self.records.get_mut(&key) {
+            record.set_ready(ready);
+        }
+        Ok(())
+    }
+}

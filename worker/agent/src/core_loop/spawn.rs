@@ -1,0 +1,214 @@
+//! Turns a prepared attempt into an order for the keeper.
+
+use prost::Message;
+use worker_core::{End, Exit, Input, Key, Task};
+use worker_keeper::protocol::{
+    Disk, RootAccess, Spawn, TaskIsolation, from_agent::Message as ToKeeper,
+};
+
+use super::{Agent, Event};
+use crate::{
+    attempt::{
+        cleanup::{IMAGE, STDERR, STDOUT},
+        fork_server::ForkServer,
+        launch::Launch,
+        record::{AttemptMemo, Record},
+    },
+    files,
+    isolation::{fixed_path, sandbox, task_user},
+    keeper,
+};
+
+impl Agent {
+    /// Orders a prepared attempt's process from the keeper, to start now or when the attempt `after` has ended.
+    pub(super) fn spawn(
+        &mut self,
+        task: &Task,
+        session: u64,
+        time_limit_ms: u64,
+        after: Option<Key>,
+    ) {
+        let key = task.key;
+        let gpus = self.free_gpus(task.resources.gpus);
+        let Some(record) = self.records.get_mut(&key) else {
+            return;
+        };
+        let Some(mut launch) = record.launch.take() else {
+            return;
+        };
+        self.credentials.add_variables(key, &mut launch);
+
+        let mut isolation = match record.isolation.take() {
+            Some(of_image) => Some(*of_image),
+            None => task_user::isolation(record.memo.user, self.sandbox.as_ref()),
+        };
+        if let Some(isolation) = &mut isolation {
+            add_gpus_and_shm(task, gpus, isolation, &mut launch, &mut record.memo);
+        }
+
+        if let Err(error) = self.set_up_node(task, &mut launch, isolation.as_mut()) {
+            return self.fail_start(key, format!("the worker can't set up the node: {error}"));
+        }
+
+        let Some(record) = self.records.get_mut(&key) else {
+            return;
+        };
+        if self.keeper_knows_mounts
+            && let Some(isolation) = &mut isolation
+        {
+            use_fixed_path_if_needed(record, &mut launch, isolation);
+        }
+        record.memo.start_ns = files::now_ns();
+
+        let fork_server = launch.fork_server.take();
+        let mut order = basic_order(task, record, launch, isolation, time_limit_ms);
+        order.session = session;
+        order.after = after.map(keeper::key);
+
+        if self.sandbox.is_some() {
+            let scratch_gib = task.resources.scratch_gib;
+            let disk = sandbox::disk(
+                &self.config,
+                key,
+                &record.directory,
+                record.memo.user,
+                scratch_gib,
+            );
+            let overlay = order.overlay.clone();
+            order.disk = Some(Disk { overlay, ..disk });
+        }
+
+        if let Some(server) = fork_server {
+            self.define_fork_server(&server, order.isolation.as_ref());
+            order.fork_server = server.id;
+            order.group = server.group;
+        }
+
+        self.tell_keeper(ToKeeper::Spawn(order));
+    }
+
+    /// The first `count` GPUs that no process has. The core starts a task only when there are enough.
+    fn free_gpus(&self, count: u32) -> Vec<u32> {
+        (0..self.config.capacity.gpus)
+            .filter(|gpu| !self.is_gpu_in_use(*gpu))
+            .take(count as usize)
+            .collect()
+    }
+
+    fn is_gpu_in_use(&self, gpu: u32) -> bool {
+        self.core
+            .with_process()
+            .filter_map(|key| self.records.get(&key))
+            .any(|record| record.memo.gpus.contains(&gpu))
+    }
+
+    /// Ends an attempt as if the keeper had failed to start it.
+    fn fail_start(&mut self, key: Key, detail: String) {
+        let exit = Exit {
+            end: End::NotStarted,
+            detail,
+            ..Exit::default()
+        };
+        self.at_once
+            .push_back(Event::Input(Input::Exited { key, exit }));
+    }
+
+    /// Tells the keeper of a fork server, unless it knows that one already.
+    fn define_fork_server(&mut self, server: &ForkServer, isolation: Option<&TaskIsolation>) {
+        let is_new = self.servers_told.insert(server.id.clone());
+        if is_new {
+            let definition = server.definition(&self.config.state_dir, isolation.cloned());
+            self.tell_keeper(ToKeeper::SetForkServer(definition));
+        }
+    }
+}
+
+/// Gives a sandboxed task its GPUs and the size of its `/dev/shm`, if it asks for either.
+fn add_gpus_and_shm(
+    task: &Task,
+    gpus: Vec<u32>,
+    isolation: &mut TaskIsolation,
+    launch: &mut Launch,
+    memo: &mut AttemptMemo,
+) {
+    let shm_mib = task.job.spec.as_ref().map_or(0, |spec| spec.shm_mib);
+    if gpus.is_empty() && shm_mib == 0 {
+        return;
+    }
+    let Some(sandbox) = &mut isolation.sandbox else {
+        return;
+    };
+
+    sandbox.shm_mib = shm_mib;
+    sandbox.gpus.clone_from(&gpus);
+    memo.gpus = gpus;
+
+    // A fork server serves only tasks with the same isolation.
+    if let Some(server) = &mut launch.fork_server {
+        server.move_into(isolation);
+    }
+}
+
+/// Shows a sandboxed node, or a sandboxed task with a checkpoint, its directory at the [fixed path](fixed_path).
+fn use_fixed_path_if_needed(
+    record: &mut Record,
+    launch: &mut Launch,
+    isolation: &mut TaskIsolation,
+) {
+    let is_node = record.memo.nodes > 0;
+    let has_checkpoint = record.memo.current_staging && record.memo.checkpoint.is_some();
+
+    if (is_node || has_checkpoint)
+        && let Some(sandbox) = &mut isolation.sandbox
+    {
+        fixed_path::apply(&record.directory, launch, sandbox);
+        record.memo.has_fixed_path = true;
+    }
+}
+
+/// An attempt's order, without its session, predecessor, disk limits and fork server. The record's memo must be final.
+fn basic_order(
+    task: &Task,
+    record: &Record,
+    mut launch: Launch,
+    isolation: Option<TaskIsolation>,
+    time_limit_ms: u64,
+) -> Spawn {
+    let path = |name: &str| record.directory.join(name).to_string_lossy().into_owned();
+
+    let sandbox = isolation
+        .as_ref()
+        .and_then(|isolation| isolation.sandbox.as_ref());
+    let has_overlay = sandbox.is_some_and(|sandbox| sandbox.root_access() == RootAccess::Overlay);
+    let overlay = if has_overlay {
+        path(IMAGE)
+    } else {
+        String::new()
+    };
+
+    // An idle node learns the deadline from its environment, but has no time limit of its own.
+    let env = launch.take_environment(time_limit_ms);
+    let enforced_limit_ms = if record.memo.is_idle {
+        0
+    } else {
+        time_limit_ms
+    };
+
+    Spawn {
+        key: Some(keeper::key(task.key)),
+        argv: launch.argv,
+        env,
+        directory: launch.directory,
+        stdout_path: path(STDOUT),
+        stderr_path: path(STDERR),
+        overlay,
+        time_limit_ms: enforced_limit_ms,
+        grace_ms: launch.grace_ms,
+        memory_mib: launch.resources.memory_mib,
+        cpu_milli: launch.resources.cpu_milli,
+        memo: record.memo.encode_to_vec().into(),
+        isolation,
+        takes_input: task.job.spec.as_ref().is_some_and(|spec| spec.takes_input),
+        ..Spawn::default()
+    }
+}

@@ -1,0 +1,220 @@
+//! The agent's start: it opens the state directory and all of its parts, and starts its background work.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet, VecDeque},
+    fs::{self, File},
+    path::Path,
+    sync::Arc,
+};
+
+use anyhow::Context;
+use tokio::{runtime::Handle, sync::mpsc};
+use worker_core::{Core, Settings};
+
+use super::{Agent, Event, contact::OldKeeper, logs, mount_labels};
+use crate::{
+    attempt::{
+        cleanup::Sweeper, destinations::Destinations, exec::Execs, fork_server, launch::Launcher,
+        task_proxy, usage,
+    },
+    config::Config,
+    container::OomKills,
+    credentials::{self, TaskCredentials},
+    environment::{BuildStep, Environments},
+    files,
+    image::Images,
+    isolation::{
+        sandbox,
+        users::{Users, homes},
+    },
+    logs::{cloudwatch::TaskLogs, spools::Spools},
+    machine::{disks::Disks, spot},
+    node::Programs,
+    session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord},
+    stage::{self, Stage, progress::StagingTracker},
+    state_dir,
+};
+
+/// The folder of the attempts' directories, in the state directory.
+pub(super) const TASKS: &str = "tasks";
+
+/// An agent, and the channels that its loop reads.
+pub(super) struct Opened {
+    pub build_steps: mpsc::UnboundedReceiver<BuildStep>,
+    pub incoming: mpsc::UnboundedReceiver<Event>,
+    pub agent: Agent,
+}
+
+/// Makes the state directory, and locks it for as long as the returned file is open.
+pub(super) fn lock_state_dir(directory: &Path) -> anyhow::Result<File> {
+    fs::create_dir_all(directory.join(TASKS))?;
+    state_dir::lock(directory)
+        .with_context(|| format!("can't use the state directory `{}`", directory.display()))
+}
+
+/// Opens all parts of an agent. Several of them add to the worker's labels, so the core is made last.
+pub(super) fn open(
+    mut config: Config,
+    renewal: impl Future<Output = ()> + Send + 'static,
+    staging: Handle,
+) -> anyhow::Result<Opened> {
+    let tasks = config.state_dir.join(TASKS);
+    fork_server::sweep(&config.state_dir)
+        .context("can't remove the files of former fork servers")?;
+
+    let mut users = Users::open(&config).context(
+        "can't run tasks as separate users; set `task_users = \"none\"` to run them as the worker",
+    )?;
+    // Scripts and inputs may hold secrets of their submitters.
+    files::keep_private(&config.state_dir, users.is_some())
+        .context("can't restrict access to the state directory")?;
+    let sandbox = sandbox::open(&mut config, users.as_ref().map(Users::range)).context(
+        "this machine doesn't allow the sandbox that `sandbox` or `sandbox_network` requires",
+    )?;
+
+    let (environments, build_steps) = Environments::open(&mut config, sandbox.clone())
+        .context("can't open the store of Python environments")?;
+    let any_user = users.as_ref().map_or(0, |users| users.range().first);
+    let images = Images::open(&mut config, sandbox.as_ref(), any_user)
+        .context("can't open the image store")?;
+    let programs = Programs::open(&mut config);
+    config
+        .labels
+        .insert(proto::results::LABEL.to_owned(), "on".to_owned());
+
+    if let Some(users) = &mut users {
+        users.survey(sandbox.as_ref().map(|sandbox| sandbox.writable.as_slice()));
+    }
+
+    let jitter = jitter_of(&config.name);
+    let (events, incoming) = mpsc::unbounded_channel();
+    let grid = Arc::new(Coordinators::new(&config, jitter)?);
+    staging.spawn(renewal);
+
+    let secrets = task_proxy::Secrets::of(&config.state_dir)
+        .context("can't store the key for task tokens")?;
+    task_proxy::serve(&config, jitter, secrets, events.clone(), &staging)
+        .context("can't listen for tasks")?;
+
+    let settings = stage_settings(&config);
+    let leftovers = stage::logs::leftovers(&settings.cache_dir);
+    let stage = Stage::new(settings).context("can't prepare staging")?;
+    let endpoint =
+        credentials::Endpoint::new(secrets, stage.clone(), Arc::clone(&grid), events.clone());
+
+    let agent = Agent {
+        credentials: TaskCredentials::new(&config, sandbox.as_ref(), endpoint),
+        left_logs: logs::by_attempt(&leftovers),
+        leftovers,
+        destinations: Arc::new(Destinations::new(stage.clone(), Arc::clone(&grid))),
+        stage,
+        failed_nodes: HashMap::new(),
+        blobs: Blobs::new(Arc::clone(&grid)),
+        session_record: SessionRecord::read(&config.state_dir),
+        uploads: None,
+        task_logs: TaskLogs::start(&config, &staging),
+        disks: Disks::new(&[&config.state_dir, &config.scratch]),
+        oom_kills: config.is_container.then(OomKills::from_now),
+        logged_wait: None,
+        reclaim_ms: None,
+        done: None,
+        leaving: false,
+        staging,
+        works: StagingTracker::new(config.outage_timeout),
+        lingering: HashMap::new(),
+        publishing: HashMap::new(),
+        copying: HashMap::new(),
+        core: Core::new(core_settings(&config, jitter)?),
+        grid,
+        launcher: Launcher::new(&config, secrets),
+        users,
+        sandbox,
+        images: Arc::new(images),
+        environments: Arc::new(environments),
+        programs,
+        builds: HashMap::new(),
+        keeper_knows_images: false,
+        keeper_knows_mounts: false,
+        old_keeper: OldKeeper::None,
+        outdated_session: mount_labels::outdated_session(&config),
+        servers_told: HashSet::new(),
+        spools: Spools::new(tasks.clone()),
+        execs: Execs::new(&config.state_dir),
+        sweeper: Sweeper::start(tasks)?,
+        events,
+        at_once: VecDeque::new(),
+        keeper: None,
+        early_requests: Vec::new(),
+        stream: None,
+        session_stream: None,
+        records: BTreeMap::new(),
+        config,
+    };
+    Ok(Opened {
+        build_steps,
+        incoming,
+        agent,
+    })
+}
+
+/// A number that differs between workers and stays the same across restarts.
+fn jitter_of(name: &str) -> u64 {
+    let hash = blake3::hash(name.as_bytes());
+    let first_bytes = hash.as_bytes().first_chunk().unwrap_or(&[0; 8]);
+    u64::from_le_bytes(*first_bytes)
+}
+
+fn stage_settings(config: &Config) -> stage::Settings {
+    // A container sees the whole disk of its host, so its share is taken from the configuration.
+    let scratch_bytes = config.capacity.scratch_gib.max(1).saturating_mul(1 << 30);
+    let disk_bytes = config.is_container.then_some(scratch_bytes);
+
+    stage::Settings {
+        s3_endpoint: config.s3_endpoint.clone(),
+        region: config.s3_region.clone(),
+        requester_pays: config.s3_requester_pays.iter().cloned().collect(),
+        cache_dir: config.state_dir.join("cache"),
+        disk_bytes,
+        input_servers: config.input_servers.clone(),
+    }
+}
+
+fn core_settings(config: &Config, jitter: u64) -> anyhow::Result<Settings> {
+    let machine =
+        state_dir::machine(&config.state_dir).context("can't determine this machine's identity")?;
+
+    Ok(Settings {
+        pool: config.pool.clone(),
+        labels: config.labels.clone().into_iter().collect(),
+        capacity: config.capacity,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        commit: env!("BUILD_COMMIT").to_owned(),
+        machine,
+        jitter,
+    })
+}
+
+impl Agent {
+    /// Starts the watchers, gives the core its first inputs, and begins to look for the keeper.
+    pub(super) fn begin_background_work(&mut self) -> anyhow::Result<()> {
+        spot::watch(&self.config.state_dir, self.events.clone())
+            .context("can't watch the state directory")?;
+        if self.users.is_some() {
+            let events = self.events.clone();
+            homes::watch(&self.config.state_dir, move |user| {
+                let _ = events.send(Event::LargeHome(user));
+            })?;
+        }
+
+        self.check_disk_space();
+        self.step(self.stage.noted_large_inputs());
+
+        self.staging.spawn(self.stage.clone().sync_cache());
+        self.staging.spawn(usage::report(
+            self.config.state_dir.clone(),
+            self.events.clone(),
+        ));
+        self.find_keeper();
+        Ok(())
+    }
+}
