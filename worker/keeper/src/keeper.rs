@@ -1,59 +1,46 @@
-//! The main thread: the lock, the socket, the timers.
+//! The keeper's start and exit: its lock, its guardian, its sockets and its threads.
+
+pub(crate) mod error;
+pub(crate) mod guardian;
+mod main_loop;
+pub(crate) mod shared;
 
 use std::{
     fs::{self, File},
-    io::{self, Write},
-    mem::MaybeUninit,
-    os::{
-        fd::OwnedFd,
-        unix::fs::OpenOptionsExt,
-        unix::net::{UnixListener, UnixStream},
-    },
+    io,
+    os::unix::{fs::OpenOptionsExt, net::UnixListener},
     path::Path,
     sync::Arc,
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use bytes::BufMut;
 use rustix::{
-    event::{PollFd, PollFlags, poll},
     fs::{FlockOperation, flock},
-    time::{
-        Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
-        timerfd_settime,
-    },
+    io::Errno,
 };
 
+use self::{main_loop::MainLoop, shared::Shared};
 use crate::{
     KeeperError,
-    cgroup::Cgroups,
-    clock::{boottime_ms, now},
-    descriptors, disk, exec,
-    frames::Frames,
-    guardian, memory,
-    protocol::{FromAgent, NotUpgraded, Upgrade, from_keeper},
-    reaper, servers,
-    shared::Shared,
-    signals, socket,
-    spawn::Stack,
-    spawner,
-    table::{EndingTask, ProcessTable},
-    upgrade::{self, Obstacle},
+    connection::socket,
+    exec, fork_servers,
+    isolation::cgroup::Cgroups,
+    protocol::Handover,
+    start::{spawn::Stack, spawner},
+    system::{descriptors, signals},
+    table::ProcessTable,
+    upgrade::{self, Inherited},
+    watch::{disk, memory, reaper},
 };
 
 /// A predecessor's guardian holds the lock until the predecessor's tasks are dead.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time that an exiting keeper waits for the processes that it killed.
-const EXIT_TIMEOUT_MS: u64 = 2_000;
-/// The time that an upgrade waits for a moment at which no task is starting or ending.
-const UPGRADE_TIMEOUT_MS: u64 = 3_000;
-const UPGRADE_POLL_INTERVAL_MS: u64 = 10;
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Stack of a thread; none calls deep.
 const STACK_LEN: usize = 128 << 10;
-/// The most bytes read from the agent at once.
-const CHUNK: usize = 64 << 10;
-/// Spawning threads: one per processor up to this.
+/// Spawning threads: one per processor, within these bounds.
+const MIN_SPAWNERS: usize = 2;
 const MAX_SPAWNERS: usize = 8;
 
 /// Keeps processes for whatever agent connects at `directory`, until asked to end by SIGTERM, SIGINT or a
@@ -63,76 +50,53 @@ const MAX_SPAWNERS: usize = 8;
 /// the caller's session, and ends the process when one of its threads panics. It returns in a child of that process, in
 /// which the keeper was, and the process ends with that child's exit code. `directory` must exist.
 pub fn run(directory: &Path) -> Result<(), KeeperError> {
-    let taking_over = || KeeperError::system("take over from the keeper's previous program");
-    let handover = upgrade::handover().map_err(taking_over())?;
+    // After an upgrade the lock, the guardian, the sockets and the tasks are those of the previous program.
+    let handover = upgrade::handover().map_err(takeover_error)?;
     let is_new = handover.is_none();
     let lock = match &handover {
-        Some((saved, files)) => files.take(saved.lock_fd).map_err(taking_over())?.into(),
+        Some((saved, files)) => files.take(saved.lock_fd).map_err(takeover_error)?.into(),
         None => lock(directory)?,
     };
+
     detach()?;
     match &handover {
-        Some((saved, _)) => guardian::bind_to(saved.guardian).map_err(taking_over())?,
+        Some((saved, _)) => guardian::bind_to(saved.guardian).map_err(takeover_error)?,
         None => {
             guardian::part().map_err(KeeperError::system("start the keeper beside its guardian"))?
         }
     }
     descriptors::raise_limit(handover.as_ref().and_then(|(saved, _)| saved.open_files));
+
     let shared = Arc::new(Shared::new(ProcessTable::new(), Cgroups::find())?);
     signals::install(shared.wake_fd());
-    let listen = |name| socket::listen(directory, name).map_err(file(directory, name));
-    let (listener, guests, adopted) = match handover {
-        Some((saved, files)) => (
-            files.take(saved.listener_fd).map_err(taking_over())?.into(),
-            files.take(saved.guests_fd).map_err(taking_over())?.into(),
-            shared
-                .lock()
-                .restore(&shared, saved, &files)
-                .map_err(taking_over())?,
-        ),
-        None => (listen(socket::AGENT)?, listen(socket::EXEC)?, Vec::new()),
+
+    let Opened {
+        listener,
+        guests,
+        adopted,
+    } = match handover {
+        Some((saved, files)) => take_over(&shared, saved, files).map_err(takeover_error)?,
+        None => open_sockets(directory)?,
     };
     listener
         .set_nonblocking(true)
-        .map_err(file(directory, "keeper.sock"))?;
+        .map_err(file_error(directory, socket::AGENT))?;
 
-    let spawners = thread::available_parallelism()
-        .map_or(2, usize::from)
-        .clamp(2, MAX_SPAWNERS);
-    for _ in 0..spawners {
-        let shared = shared.clone();
-        let stack = Stack::new().map_err(KeeperError::system("map a stack"))?;
-        start("spawner", move || spawner::run(&shared, stack))?;
-    }
-    let reaped = shared.clone();
-    start("reaper", move || reaper::run(&reaped, adopted))?;
-    let written = shared.clone();
-    start("streams", move || written.streams.run())?;
-    let served = shared.clone();
-    let stack = Stack::new().map_err(KeeperError::system("map a stack"))?;
-    start("fork-servers", move || servers::run(&served, stack))?;
-    let watched = shared.clone();
-    start("memory", move || memory::run(&watched))?;
-    let watched = shared.clone();
-    start("disk", move || disk::run(&watched))?;
-    let visited = shared.clone();
-    let accepting = guests.try_clone().map_err(file(directory, socket::EXEC))?;
-    start("guests", move || exec::run(&visited, &accepting))?;
+    start_threads(&shared, adopted)?;
+    let exec_listener = guests
+        .try_clone()
+        .map_err(file_error(directory, socket::EXEC))?;
+    start_thread("guests", &shared, move |shared| {
+        exec::run(shared, &exec_listener)
+    })?;
 
     // This comes last, as the sign that the keeper is there.
     if is_new {
         write_pid(directory)?;
     }
-    let result = Keeper {
-        shared: &shared,
-        lock: &lock,
-        listener,
-        guests,
-        connection: None,
-        timer: timer()?,
-        due_ms: None,
-    }
-    .serve();
+
+    let result = MainLoop::new(&shared, &lock, listener, guests)?.serve();
+
     // The socket goes first, so that nobody connects to a keeper that is about to end.
     let _ = socket::remove(directory, socket::AGENT);
     let _ = socket::remove(directory, socket::EXEC);
@@ -141,274 +105,62 @@ pub fn run(directory: &Path) -> Result<(), KeeperError> {
     result
 }
 
-struct Keeper<'a> {
-    shared: &'a Shared,
-    lock: &'a File,
+/// The sockets and the children with which a keeper begins.
+struct Opened {
+    /// The socket for the agent.
     listener: UnixListener,
+    /// The socket for [`exec`].
     guests: UnixListener,
-    connection: Option<Connection>,
-    /// A timer on `CLOCK_BOOTTIME`, absolute.
-    timer: OwnedFd,
-    /// The timer's due time.
-    due_ms: Option<u64>,
+    /// The tasks and the inits of sandboxes from before an upgrade.
+    adopted: Vec<i32>,
 }
 
-struct Connection {
-    stream: UnixStream,
-    frames: Frames,
-    /// The outgoing buffer, of which the first `sent` bytes have been written.
-    sending: Vec<u8>,
-    sent: usize,
+fn open_sockets(directory: &Path) -> Result<Opened, KeeperError> {
+    let listen = |name| socket::listen(directory, name).map_err(file_error(directory, name));
+    Ok(Opened {
+        listener: listen(socket::AGENT)?,
+        guests: listen(socket::EXEC)?,
+        adopted: Vec::new(),
+    })
 }
 
-impl Keeper<'_> {
-    fn serve(&mut self) -> Result<(), KeeperError> {
-        let mut end_by = None;
-        loop {
-            let now = now();
-            let (due, upgrade) = {
-                let mut table = self.shared.lock();
-                table.decide(|core| core.on_time(now));
-                // The fork servers' thread isn't woken when its due time changes, so this thread tracks it.
-                let servers_due = table.servers.next_due_ms();
-                if servers_due.is_some_and(|due| due <= now.boot_ms) {
-                    self.shared.wake_servers();
-                }
-                if signals::asked_to_end() && !table.core.is_ending() {
-                    table.decide(|core| core.end_all(now));
-                }
-                if table.core.is_ending() {
-                    let end_by = *end_by.get_or_insert(now.boot_ms + EXIT_TIMEOUT_MS);
-                    if table.core.alive() == 0 || now.boot_ms >= end_by {
-                        drop(table);
-                        self.send();
-                        return Ok(());
-                    }
-                }
-                let servers_due = servers_due.filter(|due| *due > now.boot_ms);
-                (
-                    table
-                        .core
-                        .next_due_ms()
-                        .into_iter()
-                        .chain(end_by)
-                        .chain(servers_due)
-                        .min(),
-                    table.upgrade.take(),
-                )
-            };
-            let upgrade_due =
-                upgrade.and_then(|(order, asked_ms)| self.upgrade(order, asked_ms, now.boot_ms));
-            let due = due.into_iter().chain(upgrade_due).min();
-            self.send();
-            self.set_timer(due)
-                .map_err(KeeperError::system("set a timer"))?;
-            self.wait()
-                .map_err(KeeperError::system("wait for events"))?;
-        }
-    }
-
-    /// Returns only if the keeper is still this program: with the time of the next try, if there is one.
-    fn upgrade(&self, order: Upgrade, asked_ms: u64, now_ms: u64) -> Option<u64> {
-        let Err(obstacle) =
-            upgrade::execute(self.shared, &order, self.lock, &self.listener, &self.guests);
-        let mut table = self.shared.lock();
-        if matches!(obstacle, Obstacle::Busy) && now_ms < asked_ms + UPGRADE_TIMEOUT_MS {
-            table.upgrade = Some((order, asked_ms));
-            return Some(now_ms + UPGRADE_POLL_INTERVAL_MS);
-        }
-        let when_idle = !matches!(obstacle, Obstacle::System(_));
-        table.send(from_keeper::Message::NotUpgraded(NotUpgraded {
-            reason: obstacle.to_string(),
-            when_idle,
-        }));
-        None
-    }
-
-    fn set_timer(&mut self, due_ms: Option<u64>) -> io::Result<()> {
-        if self.due_ms == due_ms {
-            return Ok(());
-        }
-        self.due_ms = due_ms;
-        // Zero would disarm; and what lies centuries ahead is as good as never.
-        let due_ms = due_ms.map_or(0, |due| due.clamp(1, u64::MAX >> 8));
-        let due = Timespec {
-            tv_sec: (due_ms / 1_000) as i64,
-            tv_nsec: (due_ms % 1_000 * 1_000_000) as i64,
-        };
-        let once = Itimerspec {
-            it_interval: Timespec {
-                tv_sec: 0,
-                tv_nsec: 0,
-            },
-            it_value: due,
-        };
-        timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &once)?;
-        Ok(())
-    }
-
-    /// Waits for any event and handles it.
-    fn wait(&mut self) -> io::Result<()> {
-        let wake = self.shared.wake_fd();
-        let soon = self.shared.soon_fd();
-        let lent = self.shared.lent_fd();
-        let rooms = &*self.shared.rooms;
-        let mut files = vec![
-            PollFd::new(&wake, PollFlags::IN),
-            PollFd::new(&self.timer, PollFlags::IN),
-            PollFd::new(&self.listener, PollFlags::IN),
-            PollFd::new(&soon, PollFlags::IN),
-            PollFd::new(&lent, PollFlags::IN),
-            PollFd::new(rooms, PollFlags::IN),
-        ];
-        if let Some(connection) = &self.connection {
-            let writable = if connection.is_sending() {
-                PollFlags::OUT
-            } else {
-                PollFlags::empty()
-            };
-            files.push(PollFd::new(&connection.stream, PollFlags::IN | writable));
-        }
-        match poll(&mut files, None) {
-            Err(error) if error != rustix::io::Errno::INTR => return Err(error.into()),
-            _ => {}
-        }
-        let came = |number: usize| {
-            files
-                .get(number)
-                .is_some_and(|file| !file.revents().is_empty())
-        };
-        let woken = came(0);
-        let connecting = came(2);
-        let woken_soon = came(3);
-        let saying = came(4);
-        let has_room = came(5);
-        let talking = came(6);
-        drop(files);
-        if woken {
-            self.shared.woken();
-        }
-        if woken_soon {
-            self.shared.woken_soon();
-        }
-        if saying {
-            self.read_task_messages();
-        }
-        if has_room {
-            self.shared.found_room();
-            self.shared.lock().fill_pipes();
-        }
-        if talking && self.listen().is_err() {
-            self.disconnect();
-        }
-        if connecting && let Ok((stream, _)) = self.listener.accept() {
-            self.connect(stream)?;
-        }
-        Ok(())
-    }
-
-    /// Reads the messages by which forked tasks report that they have finished.
-    fn read_task_messages(&self) {
-        let heard = self.shared.heard();
-        let now = boottime_ms();
-        let mut table = self.shared.lock();
-        let over: Vec<EndingTask> = heard
-            .into_iter()
-            .filter_map(|pid| table.hear(pid, now))
-            .collect();
-        drop(table);
-        self.shared
-            .tell(over, |orders| self.shared.wake_spawners(orders));
-    }
-
-    /// The newest connection is the agent; what an older one sent but was not read is lost, as it would be had
-    /// it died earlier.
-    fn connect(&mut self, stream: UnixStream) -> io::Result<()> {
-        stream.set_nonblocking(true)?;
-        self.connection = Some(Connection {
-            stream,
-            frames: Frames::default(),
-            sending: Vec::new(),
-            sent: 0,
-        });
-        self.shared.lock().welcome();
-        Ok(())
-    }
-
-    fn disconnect(&mut self) {
-        self.connection = None;
-        self.shared.lock().agent_lost();
-    }
-
-    /// Reads and handles the agent's pending messages. Fails when the connection is of no further use.
-    fn listen(&mut self) -> io::Result<()> {
-        let Some(connection) = &mut self.connection else {
-            return Ok(());
-        };
-        let mut chunk = [MaybeUninit::<u8>::uninit(); CHUNK];
-        loop {
-            match rustix::io::read(&connection.stream, &mut chunk) {
-                Ok(([], _)) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok((read, _)) => connection.frames.buffer().put_slice(read),
-                Err(rustix::io::Errno::AGAIN) => return Ok(()),
-                Err(rustix::io::Errno::INTR) => continue,
-                Err(error) => return Err(error.into()),
-            }
-            let now = now();
-            let mut table = self.shared.lock();
-            while let Some(FromAgent { message }) =
-                connection.frames.take().map_err(io::Error::other)?
-            {
-                // `None` is an unknown message from a newer agent.
-                if let Some(message) = message {
-                    table.handle_agent_message(message, now);
-                }
-            }
-            let orders = table.core.orders();
-            drop(table);
-            self.shared.wake_spawners(orders);
-        }
-    }
-
-    fn send(&mut self) {
-        let Some(connection) = &mut self.connection else {
-            return;
-        };
-        loop {
-            if !connection.is_sending() {
-                let mut emptied = std::mem::take(&mut connection.sending);
-                emptied.clear();
-                emptied.shrink_to(4 * CHUNK);
-                let Some(unsent) = self.shared.lock().take_unsent(emptied) else {
-                    return self.disconnect();
-                };
-                (connection.sending, connection.sent) = (unsent, 0);
-            }
-            if !connection.is_sending() {
-                return;
-            }
-            match connection
-                .stream
-                .write(&connection.sending[connection.sent..])
-            {
-                Ok(length) => connection.sent += length,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => return self.disconnect(),
-            }
-        }
-    }
+/// Takes the sockets and the table of the previous program, and closes the inherited descriptors that are left.
+fn take_over(shared: &Shared, saved: Handover, files: Inherited) -> io::Result<Opened> {
+    let listener = files.take(saved.listener_fd)?.into();
+    let guests = files.take(saved.guests_fd)?.into();
+    let adopted = shared.lock().restore(shared, saved, &files)?;
+    Ok(Opened {
+        listener,
+        guests,
+        adopted,
+    })
 }
 
-impl Connection {
-    fn is_sending(&self) -> bool {
-        self.sent < self.sending.len()
+/// Starts the threads that spawn and watch tasks.
+fn start_threads(shared: &Arc<Shared>, adopted: Vec<i32>) -> Result<(), KeeperError> {
+    let new_stack = || Stack::new().map_err(KeeperError::system("map a stack"));
+
+    let processors = thread::available_parallelism().map_or(MIN_SPAWNERS, usize::from);
+    for _ in 0..processors.clamp(MIN_SPAWNERS, MAX_SPAWNERS) {
+        let stack = new_stack()?;
+        start_thread("spawner", shared, move |shared| spawner::run(shared, stack))?;
     }
+
+    start_thread("reaper", shared, move |shared| reaper::run(shared, adopted))?;
+    start_thread("streams", shared, |shared| shared.streams.run())?;
+
+    let stack = new_stack()?;
+    start_thread("fork-servers", shared, move |shared| {
+        fork_servers::run(shared, stack)
+    })?;
+
+    start_thread("memory", shared, |shared| memory::run(shared))?;
+    start_thread("disk", shared, |shared| disk::run(shared))
 }
 
 /// Locks the directory; fails if another keeper holds it.
 fn lock(directory: &Path) -> Result<File, KeeperError> {
-    let file_failure = || file(directory, "keeper.lock");
+    let file_failure = || file_error(directory, "keeper.lock");
     let lock = File::options()
         .create(true)
         .truncate(false)
@@ -417,14 +169,15 @@ fn lock(directory: &Path) -> Result<File, KeeperError> {
         .mode(0o600)
         .open(directory.join("keeper.lock"))
         .map_err(file_failure())?;
-    let until = std::time::Instant::now() + LOCK_TIMEOUT;
+
+    let until = Instant::now() + LOCK_TIMEOUT;
     loop {
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(lock),
-            Err(rustix::io::Errno::WOULDBLOCK) if std::time::Instant::now() < until => {
-                thread::sleep(Duration::from_millis(10));
+            Err(Errno::WOULDBLOCK) if Instant::now() < until => {
+                thread::sleep(LOCK_POLL_INTERVAL);
             }
-            Err(rustix::io::Errno::WOULDBLOCK) => {
+            Err(Errno::WOULDBLOCK) => {
                 return Err(KeeperError::AlreadyRunning {
                     directory: directory.to_owned(),
                 });
@@ -442,6 +195,7 @@ fn detach() -> Result<(), KeeperError> {
         // Half a keeper would be worse than none: the tasks die with it, and the agent starts another.
         std::process::abort();
     }));
+
     // The call fails only when this process leads a group already, which is as good.
     let _ = rustix::process::setsid();
     descriptors::empty_stdin().map_err(KeeperError::system("replace the standard input"))?;
@@ -449,35 +203,34 @@ fn detach() -> Result<(), KeeperError> {
     Ok(())
 }
 
-fn timer() -> Result<OwnedFd, KeeperError> {
-    timerfd_create(
-        TimerfdClockId::Boottime,
-        TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK,
-    )
-    .map_err(KeeperError::system("make a timer"))
-}
-
 fn write_pid(directory: &Path) -> Result<(), KeeperError> {
     let new = directory.join("keeper.pid.new");
     fs::write(&new, format!("{}\n", std::process::id()))
         .and_then(|()| fs::rename(&new, directory.join("keeper.pid")))
-        .map_err(file(directory, "keeper.pid"))
+        .map_err(file_error(directory, "keeper.pid"))
 }
 
-fn start<R>(name: &str, run: impl FnOnce() -> R + Send + 'static) -> Result<(), KeeperError> {
-    let body = move || {
-        run();
-    };
-    let thread = thread::Builder::new()
+fn start_thread(
+    name: &str,
+    shared: &Arc<Shared>,
+    run: impl FnOnce(&Arc<Shared>) + Send + 'static,
+) -> Result<(), KeeperError> {
+    let shared = Arc::clone(shared);
+    thread::Builder::new()
         .name(name.into())
         .stack_size(STACK_LEN)
-        .spawn(body);
-    thread
-        .map(drop)
-        .map_err(KeeperError::system("start a thread"))
+        .spawn(move || run(&shared))
+        .map_err(KeeperError::system("start a thread"))?;
+    Ok(())
 }
 
-fn file(directory: &Path, name: &str) -> impl FnOnce(io::Error) -> KeeperError {
+fn takeover_error(source: io::Error) -> KeeperError {
+    let what = "take over from the keeper's previous program";
+    KeeperError::System { what, source }
+}
+
+/// For `map_err`: names the file that could not be used.
+fn file_error(directory: &Path, name: &str) -> impl FnOnce(io::Error) -> KeeperError {
     let path = directory.join(name);
     move |source| KeeperError::File { path, source }
 }

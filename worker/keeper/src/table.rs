@@ -2,7 +2,7 @@
 //!
 //! All methods are called under the one lock. A process id is in `pids` from the moment the process is made
 //! until just before it is reaped, so what is signalled under the lock is never a stranger. A task has ended when nothing
-//! that descends from its process is left (see [`crate::reaper`]).
+//! that descends from its process is left (see [`crate::watch::reaper`]).
 
 mod ends;
 mod feeding;
@@ -23,22 +23,18 @@ use worker_core::{
 };
 
 use crate::{
-    confinement::Confinement,
-    convert::exited,
-    frames,
-    input::Input,
-    process, process_tree,
+    connection::{convert::exited, frames},
+    fork_servers::{ForkedProcess, Servers},
+    isolation::confinement::Confinement,
     protocol::{
         Disk, Expired, FromKeeper, LimitGrace, Process, SetSession, SetTimeLimit, Spawn, Started,
         Stop, Upgrade, Welcome, Withdraw, from_agent::Message as FromAgent,
         from_keeper::Message as ToAgent,
     },
-    servers::{ForkedProcess, Servers},
-    spawn::Spawned,
-    streams::Written,
-    task_tag::TaskTag,
+    start::{error::StartError, spawn::Spawned},
+    stdio::{input::Input, streams::Written},
+    system::{process, process_tree, task_tag::TaskTag, usage::Usage},
     upgrade::{HANDOVER_VERSION, own_program},
-    usage::Usage,
 };
 
 pub(crate) use ends::{EndedTask, EndingTask};
@@ -54,40 +50,40 @@ const LISTED_LEN: usize = 128;
 pub(crate) struct SpawnRequest {
     pub key: Key,
     pub spawn: Spawn,
-    /// The number of this spawn, for [`ProcessTable::end_making`].
+    /// The number of this spawn, for [`ProcessTable::end_spawn`].
     pub number: u64,
 }
 
-/// The outcome of an [`SpawnRequest`], before it is entered in the table.
+/// The outcome of a [`SpawnRequest`], before it is entered in the table.
 pub(crate) struct SpawnResult {
     pub key: Key,
     pub number: u64,
     pub spawned: io::Result<Spawned>,
-    pub made: RunningProcess,
+    pub running: RunningProcess,
 }
 
 /// The main process of a task.
-struct Main {
+struct MainProcess {
     key: Key,
     /// The reason why the process could not run the task's program.
-    failure: Option<(End, String)>,
-    made: RunningProcess,
+    failure: Option<StartError>,
+    running: RunningProcess,
 }
 
 /// The resources of a running process.
 pub(crate) struct RunningProcess {
-    pub quarters: Confinement,
+    pub confinement: Confinement,
     pub disk: Option<Arc<Disk>>,
     /// The reason why the keeper killed the task, as a message for its owner.
     pub verdict: Option<String>,
     /// The pipe of the task's standard input.
     pub input: Option<Input>,
     pub written: Written,
-    /// The mark of the task's processes.
-    pub mark: Option<TaskTag>,
+    /// The tag of the task's processes.
+    pub tag: Option<TaskTag>,
     /// The memory limit; 0: none.
     pub memory_mib: u64,
-    /// The task's order, from which guests get their room and environment.
+    /// The task's order, from which guests get their isolation and environment.
     pub spawn: Spawn,
     /// The usage of commands from other nodes, shared with each [`guests::Visit`]; none if there never was a visit.
     pub visits: Option<Arc<Mutex<Usage>>>,
@@ -118,46 +114,53 @@ pub(crate) enum Watch {
 /// A running task with such a limit.
 pub(crate) struct Watched {
     pub main: i32,
-    pub mark: Option<TaskTag>,
+    pub tag: Option<TaskTag>,
     pub key: Key,
     /// The task's user; 0: the keeper's.
     pub user: u32,
     /// The memory limit; 0: none.
     pub limit_mib: u64,
     pub disk: Option<Arc<Disk>>,
-    pub quarters: Confinement,
+    pub confinement: Confinement,
 }
 
 impl Watched {
     /// The task's processes that the init of its sandbox has adopted.
     pub fn orphans(&self) -> Vec<i32> {
-        self.quarters.orphans(self.mark)
+        self.confinement.orphans(self.tag)
     }
+}
+
+/// An agent's order to upgrade, which may have to be tried several times.
+pub(crate) struct UpgradeRequest {
+    pub order: Upgrade,
+    /// The time of the order's arrival.
+    pub asked_ms: u64,
 }
 
 /// The keeper's shared state; see the module.
 pub(crate) struct ProcessTable {
     /// The pure core, driven through [`ProcessTable::decide`]. Once a thread has taken an order, only its memo stays here.
     pub core: keeper::Table<Spawn>,
-    pids: HashMap<i32, Main>,
+    pids: HashMap<i32, MainProcess>,
     guests: HashMap<i32, guests::ExecProcess>,
-    /// The marks of tasks whose main processes live.
-    marks: HashSet<TaskTag>,
+    /// The tags of tasks whose main processes live.
+    tags: HashSet<TaskTag>,
     /// The fork servers and their spares.
     pub servers: Servers,
     /// The numbers of the spawns under way, whose children may not be in the table yet.
-    making: BTreeSet<u64>,
-    /// Outcomes that the thread of a cell has left to a spawning thread.
+    spawns_under_way: BTreeSet<u64>,
+    /// Outcomes that the thread of a sandbox has left to a spawning thread.
     pub handed_back: Vec<SpawnResult>,
     /// The number of the latest spawn.
-    newest: u64,
+    latest_spawn: u64,
     /// Children that were unknown at the last search for strays and have not become tasks since. A fork server's
     /// process is unknown for a moment before each of its tasks.
     pub suspects: HashMap<i32, Option<TaskTag>>,
     /// The processes whose standard input the agent feeds.
     reading: BTreeSet<i32>,
-    /// The upgrade that the present agent has requested, and when.
-    pub upgrade: Option<(Upgrade, u64)>,
+    /// The upgrade that the present agent has requested.
+    pub upgrade: Option<UpgradeRequest>,
     /// Framed messages for the agent; `None` when there is no agent.
     unsent: Option<Vec<u8>>,
 }
@@ -168,11 +171,11 @@ impl ProcessTable {
             core: keeper::Table::new(MAX_KEPT),
             pids: HashMap::new(),
             guests: HashMap::new(),
-            marks: HashSet::new(),
+            tags: HashSet::new(),
             servers: Servers::default(),
-            making: BTreeSet::new(),
+            spawns_under_way: BTreeSet::new(),
             handed_back: Vec::new(),
-            newest: 0,
+            latest_spawn: 0,
             suspects: HashMap::new(),
             reading: BTreeSet::new(),
             upgrade: None,
@@ -191,6 +194,7 @@ impl ProcessTable {
         } = self.core.standing().unwrap_or_default();
         let processes = self.core.processes().map(listed).collect();
         let keeper_pid = std::process::id();
+
         self.unsent = Some(Vec::new());
         self.upgrade = None;
         self.send(ToAgent::Welcome(Welcome {
@@ -203,12 +207,13 @@ impl ProcessTable {
             handover_version: HANDOVER_VERSION,
             follows: true,
             chains: true,
-            rooms: true,
+            isolation: true,
             images: true,
             sandboxes: true,
             mounts: true,
             volumes: true,
         }));
+
         self.feed_on();
     }
 
@@ -225,16 +230,18 @@ impl ProcessTable {
                 connection,
                 deadline_ms,
             }) => {
-                self.core.set_session(
-                    KeptSession {
-                        session,
-                        connection,
-                        deadline_ms,
-                    },
-                    now,
-                );
+                let kept = KeptSession {
+                    session,
+                    connection,
+                    deadline_ms,
+                };
+                self.core.set_session(kept, now);
             }
-            FromAgent::Spawn(spawn) => self.order(spawn, now),
+            FromAgent::Spawn(spawn) => {
+                if let Some(order) = order_of(spawn) {
+                    self.core.order(order, now);
+                }
+            }
             FromAgent::Withdraw(Withdraw { key: Some(key) }) => self.core.withdraw(key.into()),
             FromAgent::Stop(Stop {
                 key: Some(key),
@@ -262,7 +269,10 @@ impl ProcessTable {
             }
             FromAgent::SetForkServer(definition) => self.servers.set(definition, now.boot_ms),
             FromAgent::Feed(feed) => self.feed(feed),
-            FromAgent::Upgrade(order) => self.upgrade = Some((order, now.boot_ms)),
+            FromAgent::Upgrade(order) => {
+                let asked_ms = now.boot_ms;
+                self.upgrade = Some(UpgradeRequest { order, asked_ms });
+            }
             FromAgent::Shutdown(_) => self.core.end_all(now),
             // A message without a key is ignored.
             FromAgent::Withdraw(_)
@@ -270,66 +280,78 @@ impl ProcessTable {
             | FromAgent::LimitGrace(_)
             | FromAgent::SetTimeLimit(_) => {}
         }
-        self.settle();
+
+        self.carry_out_effects();
     }
 
-    fn order(&mut self, spawn: Spawn, now: Now) {
-        if let Some(order) = order_of(spawn) {
-            self.core.order(order, now);
-        }
-    }
-
-    /// Applies an event to the core, and carries out the resulting deeds.
+    /// Applies an event to the core, and carries out the resulting effects.
     pub fn decide(&mut self, happened: impl FnOnce(&mut keeper::Table<Spawn>)) {
         happened(&mut self.core);
-        self.settle();
+        self.carry_out_effects();
     }
 
     // Calls of the keeper's threads.
 
-    /// The next process to make.
+    /// Takes the next order that may start, and begins its spawn.
     pub fn next_order(&mut self, now: Now) -> Option<SpawnRequest> {
-        let order = self.core.next_order(now).map(|(key, ordered)| {
-            let spawn = std::mem::take(ordered);
-            ordered.memo = spawn.memo.clone();
+        let taken = self.core.next_order(now).map(|(key, kept)| {
+            // The core keeps only the memo, for the welcome of a later agent.
+            let spawn = std::mem::take(kept);
+            kept.memo = spawn.memo.clone();
             (key, spawn)
         });
-        self.settle();
-        let (key, spawn) = order?;
-        Some(SpawnRequest {
-            key,
-            spawn,
-            number: self.begin_making(),
-        })
+        // The core may have ended orders instead, because their session has expired.
+        self.carry_out_effects();
+
+        let (key, spawn) = taken?;
+        let number = self.begin_spawn();
+        Some(SpawnRequest { key, spawn, number })
     }
 
-    /// Registers a spawn; returns its number for [`Self::end_making`].
-    pub fn begin_making(&mut self) -> u64 {
-        self.newest += 1;
-        self.making.insert(self.newest);
-        self.newest
+    /// Registers a spawn; returns its number for [`Self::end_spawn`].
+    pub fn begin_spawn(&mut self) -> u64 {
+        self.latest_spawn += 1;
+        self.spawns_under_way.insert(self.latest_spawn);
+        self.latest_spawn
     }
 
     /// Ends a spawn, after its process was entered in the table or could not be created.
-    pub fn end_making(&mut self, number: u64) {
-        self.making.remove(&number);
+    pub fn end_spawn(&mut self, number: u64) {
+        self.spawns_under_way.remove(&number);
     }
 
     /// Number of the newest process that a thread began to make.
-    pub fn newest_making(&self) -> u64 {
-        self.newest
+    pub fn latest_spawn(&self) -> u64 {
+        self.latest_spawn
     }
 
-    /// The process was made; it may have ended already.
-    pub fn made(&mut self, key: Key, spawned: Spawned, made: RunningProcess, now: Now) {
+    /// Enters a task's new process, which may have ended already, and tells the core.
+    pub fn insert_process(
+        &mut self,
+        key: Key,
+        spawned: Spawned,
+        running: RunningProcess,
+        now: Now,
+    ) {
         let Spawned { pid, failure } = spawned;
-        let runs = failure.is_none();
-        let reads = made.input.is_some();
-        self.marks.extend(made.mark);
-        self.pids.insert(pid, Main { key, failure, made });
+        let runs_program = failure.is_none();
+        let takes_input = running.input.is_some();
+
+        if let Some(tag) = running.tag {
+            self.tags.insert(tag);
+        }
+        self.pids.insert(
+            pid,
+            MainProcess {
+                key,
+                failure,
+                running,
+            },
+        );
         self.suspects.remove(&pid);
-        self.decide(|core| core.made(key, pid as u32, runs, now));
-        if runs && reads {
+        self.decide(|core| core.made(key, pid as u32, runs_program, now));
+
+        if runs_program && takes_input {
             self.reading.insert(pid);
             self.feed_one(pid, Input::go_on);
         }
@@ -341,8 +363,10 @@ impl ProcessTable {
     }
 
     /// Whether all spawns up to this number have finished, so that their children are in the table.
-    pub fn has_made(&self, newest: u64) -> bool {
-        self.making.first().is_none_or(|oldest| *oldest > newest)
+    pub fn has_finished_spawns(&self, latest_spawn: u64) -> bool {
+        self.spawns_under_way
+            .first()
+            .is_none_or(|oldest| *oldest > latest_spawn)
     }
 
     /// A process says that it is a spare of this server.
@@ -350,62 +374,80 @@ impl ProcessTable {
         &mut self,
         server: &Bytes,
         born: Option<ForkedProcess>,
-        mark: Option<TaskTag>,
+        tag: Option<TaskTag>,
         now_ms: u64,
     ) {
         let born = born.filter(|born| {
             !self.pids.contains_key(&born.pid) && !self.guests.contains_key(&born.pid)
         });
-        self.servers.came(server, born, mark, now_ms);
+        self.servers.came(server, born, tag, now_ms);
     }
 
     /// The tasks that have this kind of limit.
     pub fn watched(&self, watch: Watch) -> Vec<Watched> {
-        let limited = self.pids.iter().filter(|(_, main)| match watch {
-            Watch::Memory => main.made.memory_mib > 0,
-            Watch::Disk => main.made.disk.is_some(),
-            Watch::All => true,
-        });
-        let watched = |(pid, Main { key, made, .. }): (&i32, &Main)| Watched {
-            main: *pid,
-            mark: made.mark,
-            key: *key,
-            user: made.spawn.room.as_ref().map_or(0, |room| room.user),
-            limit_mib: made.memory_mib,
-            disk: made.disk.clone(),
-            quarters: made.quarters.clone(),
-        };
-        limited.map(watched).collect()
+        let mut tasks = Vec::new();
+        for (pid, MainProcess { key, running, .. }) in &self.pids {
+            let has_limit = match watch {
+                Watch::Memory => running.memory_mib > 0,
+                Watch::Disk => running.disk.is_some(),
+                Watch::All => true,
+            };
+            if !has_limit {
+                continue;
+            }
+
+            tasks.push(Watched {
+                main: *pid,
+                tag: running.tag,
+                key: *key,
+                user: running.spawn.user(),
+                limit_mib: running.memory_mib,
+                disk: running.disk.clone(),
+                confinement: running.confinement.clone(),
+            });
+        }
+        tasks
     }
 
     /// Kills a task that exceeded its memory limit, if `pid` is still its process.
     pub fn out_of_memory(&mut self, pid: i32, key: Key, used_kib: u64, now: Now) {
-        if let Some(Main { made, .. }) = self.pids.get_mut(&pid).filter(|main| main.key == key) {
-            made.reaped.max_memory_kib = made.reaped.max_memory_kib.max(used_kib);
-            self.decide(|core| core.end(key, End::OutOfMemory, Signal::Kill, now));
-        }
+        let Some(running) = self.process_of_task(pid, key) else {
+            return;
+        };
+
+        running.reaped.max_memory_kib = running.reaped.max_memory_kib.max(used_kib);
+        self.decide(|core| core.end(key, End::OutOfMemory, Signal::Kill, now));
     }
 
     /// Kills a task for a reason that its end will give, if `pid` is still its process.
     pub fn over_limit(&mut self, pid: i32, key: Key, reason: String, now: Now) {
-        if let Some(main) = self
-            .pids
-            .get_mut(&pid)
-            .filter(|main| main.key == key && !process::has_ended(pid))
-        {
-            main.made.verdict.get_or_insert(reason);
-            self.decide(|core| core.end(key, End::Signal, Signal::Kill, now));
+        let Some(running) = self.process_of_task(pid, key) else {
+            return;
+        };
+        if process::has_ended(pid) {
+            return;
         }
+
+        running.verdict.get_or_insert(reason);
+        self.decide(|core| core.end(key, End::Signal, Signal::Kill, now));
+    }
+
+    /// The process with this id, unless it was reaped or runs another task by now.
+    fn process_of_task(&mut self, pid: i32, key: Key) -> Option<&mut RunningProcess> {
+        let main = self.pids.get_mut(&pid)?;
+        (main.key == key).then_some(&mut main.running)
     }
 
     // Messages for the agent.
 
-    /// Takes the framed messages for the agent; `None` when it has to be given up.
+    /// Exchanges the framed messages for an empty buffer. `None`: there is no agent, or it reads too little and has to be
+    /// given up.
     pub fn take_unsent(&mut self, emptied: Vec<u8>) -> Option<Vec<u8>> {
-        match &mut self.unsent {
-            Some(unsent) if unsent.len() <= MAX_UNSENT => Some(std::mem::replace(unsent, emptied)),
-            _ => None,
+        let unsent = self.unsent.as_mut()?;
+        if unsent.len() > MAX_UNSENT {
+            return None;
         }
+        Some(std::mem::replace(unsent, emptied))
     }
 
     /// Whether there is something for [`ProcessTable::take_unsent`].
@@ -415,16 +457,24 @@ impl ProcessTable {
             .is_some_and(|unsent| !unsent.is_empty())
     }
 
-    /// Carries out the core's deeds.
-    fn settle(&mut self) {
-        while let Some(deed) = self.core.next_deed() {
-            match deed {
+    /// Sends the signals and the messages that the core has decided on.
+    fn carry_out_effects(&mut self) {
+        while let Some(effect) = self.core.next_deed() {
+            match effect {
                 Effect::Signal {
                     key,
                     process,
                     signal,
                     first,
-                } => self.signal(key, process as i32, signal, first),
+                } => {
+                    let pid = process as i32;
+                    if !process::has_ended(pid) {
+                        self.signal(pid, signal);
+                    } else if first {
+                        // A process that has exited before any signal must not be reported as stopped.
+                        self.core.ended_before(key);
+                    }
+                }
                 Effect::Started {
                     key,
                     process: pid,
@@ -442,20 +492,17 @@ impl ProcessTable {
         }
     }
 
-    fn signal(&mut self, key: Key, pid: i32, signal: Signal, first: bool) {
+    /// Sends SIGTERM to all processes of a task, or SIGKILL to its main process and that one's group.
+    fn signal(&self, pid: i32, signal: Signal) {
         match signal {
-            _ if process::has_ended(pid) => {
-                // A process that has already exited must not be reported as stopped.
-                if first {
-                    self.core.ended_before(key);
-                }
-            }
             Signal::Ask => {
-                let made = self.pids.get(&pid).map(|main| &main.made);
-                let adopted = made
-                    .map(|made| made.quarters.orphans(made.mark))
-                    .unwrap_or_default();
-                process_tree::tell(pid, made.and_then(|made| made.mark), adopted, libc::SIGTERM);
+                let running = self.pids.get(&pid).map(|main| &main.running);
+                let tag = running.and_then(|running| running.tag);
+                let orphans_in_sandbox = match running {
+                    Some(running) => running.confinement.orphans(tag),
+                    None => Vec::new(),
+                };
+                process_tree::tell(pid, tag, orphans_in_sandbox, libc::SIGTERM);
             }
             // Once the process has ended, the reaping thread kills its descendants.
             Signal::Kill => {
@@ -466,20 +513,20 @@ impl ProcessTable {
         }
     }
 
+    /// Queues a message for the agent. Without an agent it is dropped: the next one learns the state from its welcome.
     pub fn send(&mut self, message: ToAgent) {
-        if let Some(unsent) = &mut self.unsent {
-            // The bounds on what is kept and on texts make every message fit a frame.
-            let framed = frames::encode(
-                &FromKeeper {
-                    message: Some(message),
-                },
-                unsent,
-            );
-            debug_assert!(framed.is_ok());
-        }
+        let Some(unsent) = &mut self.unsent else {
+            return;
+        };
+
+        let message = Some(message);
+        let framed = frames::encode(&FromKeeper { message }, unsent);
+        // The bounds on what is kept and on texts make every message fit a frame.
+        debug_assert!(framed.is_ok());
     }
 }
 
+/// The core's form of an order; none if it has no key.
 fn order_of(spawn: Spawn) -> Option<keeper::Order<Spawn>> {
     Some(keeper::Order {
         key: spawn.key?.into(),
@@ -492,6 +539,7 @@ fn order_of(spawn: Spawn) -> Option<keeper::Order<Spawn>> {
     })
 }
 
+/// A process's entry in a welcome.
 fn listed(process: &keeper::Process<Spawn>) -> Process {
     let order = &process.order;
     let listed = Process {

@@ -22,18 +22,20 @@ use worker_core::{End, Exit};
 
 use super::{port, terminal};
 use crate::{
-    confinement::Confinement,
-    frames::Frames,
-    memory,
-    prepare::Prepared,
+    connection::frames::Frames,
+    isolation::confinement::Confinement,
+    keeper::shared::Shared,
     protocol::{Exec, Spawn, Window},
-    shared::Shared,
-    signals,
-    spawn::{Spawned, Stack},
+    start::{
+        prepare::Prepared,
+        spawn::{ChildFiles, Spawned, Stack},
+    },
+    system::signals,
     table::{
         Watch,
         guests::{Visit, tell},
     },
+    watch::memory,
 };
 
 /// The pause after a failed accept, e.g. for want of descriptors.
@@ -92,9 +94,9 @@ fn connect(shared: &Shared, order: &Exec) -> io::Result<OwnedFd> {
 }
 
 fn serve_guest(shared: &Shared, order: Exec, control: &Arc<UnixStream>) {
-    let number = shared.lock().begin_making();
+    let number = shared.lock().begin_spawn();
     let started = start(shared, order, control);
-    shared.lock().end_making(number);
+    shared.lock().end_spawn(number);
     shared.entered.notify_all();
     match started {
         // The outputs stay open here, so that the agent sees no end of them before the guest's own.
@@ -161,31 +163,32 @@ fn spawn(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
         spawn.env.retain(|entry| !entry.starts_with(b"TERM="));
         spawn.env.push(format!("TERM={}", order.term).into());
     }
-    let mut prepared = Prepared::new(&spawn).map_err(|(_, detail)| io::Error::other(detail))?;
+    let mut prepared = Prepared::new(&spawn).map_err(|error| io::Error::other(error.detail))?;
     prepared.has_terminal = order.terminal.is_some();
     visit
-        .quarters
-        .cell
+        .confinement
+        .sandbox
         .iter()
-        .try_for_each(|cell| cell.receive_guest())?;
+        .try_for_each(|sandbox| sandbox.receive_guest())?;
     let ends = order
         .terminal
-        .map_or_else(pipes, |window| terminal_in(&visit.quarters, window))?;
+        .map_or_else(pipes, |window| terminal_in(&visit.confinement, window))?;
     ends.of_guest
         .iter()
-        .try_for_each(|end| prepared.room.own(end))?;
+        .try_for_each(|end| prepared.isolation.own(end))?;
     ends.of_agent
         .iter()
         .try_for_each(|end| fcntl_setfl(end, OFlags::NONBLOCK))?;
     let [stdin, stdout, stderr] = ends.of_guest.each_ref().map(AsRawFd::as_raw_fd);
-    let spawned = visit.quarters.spawn(
-        prepared,
-        Some(stdin),
-        [stdout, stderr],
-        visit.mark,
-        None,
-        &mut Stack::new()?,
-    )?;
+    let files = ChildFiles {
+        stdin: Some(stdin),
+        stdout,
+        stderr,
+        control: None,
+    };
+    let spawned = visit
+        .confinement
+        .spawn(prepared, files, visit.tag, &mut Stack::new()?)?;
     Ok((spawned, ends))
 }
 
@@ -201,9 +204,9 @@ fn pipes() -> io::Result<Ends> {
 }
 
 /// A sandbox has terminals of its own, and programs look theirs up by name.
-fn terminal_in(quarters: &Confinement, window: Window) -> io::Result<Ends> {
-    let (master, slave) = match &quarters.cell {
-        Some(cell) => cell.run(move |_| terminal::open(window))?,
+fn terminal_in(confinement: &Confinement, window: Window) -> io::Result<Ends> {
+    let (master, slave) = match &confinement.sandbox {
+        Some(sandbox) => sandbox.run(move |_| terminal::open(window))?,
         None => terminal::open(window)?,
     };
     Ok(Ends {

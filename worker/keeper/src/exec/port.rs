@@ -14,7 +14,7 @@ use std::{
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 
-use crate::{memory, protocol::Network, table::Watched};
+use crate::{protocol::Network, table::Watched, watch::memory};
 
 /// A server whose backlog is full doesn't answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -145,12 +145,14 @@ fn dial(task: &Watched, target: SocketAddr) -> io::Result<TcpStream> {
     let open = move || socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None);
     // A socket stays in the network of the thread that made it.
     let socket = match task
-        .quarters
-        .cell
+        .confinement
+        .sandbox
         .as_ref()
-        .filter(|cell| cell.sandbox().network() == Network::None)
+        .filter(|sandbox| sandbox.spec().network() == Network::None)
     {
-        Some(cell) => cell.receive_guest().map(|()| cell.run(move |_| open()))?,
+        Some(sandbox) => sandbox
+            .receive_guest()
+            .map(|()| sandbox.run(move |_| open()))?,
         None => open(),
     };
     let stream = TcpStream::from(socket?);

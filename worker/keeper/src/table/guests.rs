@@ -1,4 +1,4 @@
-//! The processes of [`crate::exec`]. A guest has its task's mark, so whatever it leaves behind counts as the task's.
+//! The processes of [`crate::exec`]. A guest has its task's tag, so whatever it leaves behind counts as the task's.
 
 use std::{
     io::Write,
@@ -11,29 +11,31 @@ use worker_core::{End, Exit, Key, keeper::MAX_DETAIL};
 
 use super::ProcessTable;
 use crate::{
-    confinement::Confinement,
-    convert,
-    process::{self, Reaped},
-    process_tree,
+    connection::convert,
+    isolation::confinement::Confinement,
     protocol::Spawn,
-    spawn::Spawned,
-    task_tag::TaskTag,
-    usage::Usage,
+    start::{error::StartError, spawn::Spawned},
+    system::{
+        process::{self, Reaped},
+        process_tree,
+        task_tag::TaskTag,
+        usage::Usage,
+    },
 };
 
 /// The state that a guest shares with its task. The task's end waits for as long as this lives.
 pub(crate) struct Visit {
     key: Key,
     pub spawn: Spawn,
-    pub quarters: Confinement,
-    pub mark: Option<TaskTag>,
+    pub confinement: Confinement,
+    pub tag: Option<TaskTag>,
     usage: Arc<Mutex<Usage>>,
 }
 
 /// A guest that has not been reaped.
 pub(super) struct ExecProcess {
     visit: Visit,
-    failure: Option<(End, String)>,
+    failure: Option<StartError>,
     /// See [`crate::protocol::Exec::is_part`].
     is_part: bool,
     control: Arc<UnixStream>,
@@ -42,13 +44,16 @@ pub(super) struct ExecProcess {
 impl ProcessTable {
     /// Begins a visit to a task; none unless its process runs.
     pub fn visit(&mut self, key: Key) -> Option<Visit> {
-        let made = &mut self.pids.get_mut(&(self.core.number(&key)? as i32))?.made;
-        let usage = Arc::clone(made.visits.get_or_insert_default());
+        let running = &mut self
+            .pids
+            .get_mut(&(self.core.number(&key)? as i32))?
+            .running;
+        let usage = Arc::clone(running.visits.get_or_insert_default());
         Some(Visit {
             key,
-            spawn: made.spawn.clone(),
-            quarters: made.quarters.clone(),
-            mark: made.mark,
+            spawn: running.spawn.clone(),
+            confinement: running.confinement.clone(),
+            tag: running.tag,
             usage,
         })
     }
@@ -127,13 +132,14 @@ impl ProcessTable {
         let Reaped {
             exit_code, signal, ..
         } = reaped;
-        let (end, detail) = failure.unwrap_or_else(|| match signal {
-            0 => (End::ExitCode, String::new()),
-            _ if self.core.number(&visit.key).is_none() => {
+        let (end, detail) = match failure {
+            Some(error) => (error.end, error.detail),
+            None if signal == 0 => (End::ExitCode, String::new()),
+            None if self.core.number(&visit.key).is_none() => {
                 (End::Signal, "the task has ended".into())
             }
-            _ => (End::Signal, String::new()),
-        });
+            None => (End::Signal, String::new()),
+        };
         tell(
             &control,
             Exit {
@@ -147,7 +153,7 @@ impl ProcessTable {
     }
 }
 
-/// Sends a guest's end. It never waits: the socket has room for this one short message.
+/// Sends a guest's end. It never waits: the socket has space for this one short message.
 pub(crate) fn tell(mut control: &UnixStream, mut exit: Exit) {
     exit.detail
         .truncate(exit.detail.floor_char_boundary(MAX_DETAIL));

@@ -7,21 +7,16 @@ use worker_core::{
     keeper::{Order, OrderProgress, Signal},
 };
 
-use super::{Main, ProcessTable, RunningProcess, order_of};
+use super::{MainProcess, ProcessTable, RunningProcess, order_of};
 use crate::{
-    cgroup::Limits,
-    clock::now,
-    confinement::Confinement,
-    convert,
-    input::Input,
+    connection::convert,
+    fork_servers::AssignedSpare,
+    isolation::{cgroup::Limits, confinement::Confinement, sandbox::Sandbox},
+    keeper::shared::Shared,
     protocol::{Handover, SavedProcess, SavedTask, SetSession, Spawn},
-    sandbox::Sandbox,
-    servers::AssignedSpare,
-    shared::Shared,
-    streams::PauseGuard,
-    task_tag::TaskTag,
+    stdio::{input::Input, streams::PauseGuard},
+    system::{clock::now, task_tag::TaskTag, usage::Usage},
     upgrade::{Inherited, InheritedDescriptors},
-    usage::Usage,
 };
 
 impl ProcessTable {
@@ -31,7 +26,7 @@ impl ProcessTable {
         &self,
         passed: &mut InheritedDescriptors,
     ) -> Option<(Handover, Vec<PauseGuard<'_>>)> {
-        if !self.making.is_empty() || !self.guests.is_empty() || self.core.is_ending() {
+        if !self.spawns_under_way.is_empty() || !self.guests.is_empty() || self.core.is_ending() {
             return None;
         }
         let KeptSession {
@@ -69,7 +64,7 @@ impl ProcessTable {
             let (running, spawn) = match number.map(|pid| pid as i32) {
                 Some(pid) => (
                     Some(self.save_task(pid, &mut handover, &mut held, passed)?),
-                    &self.pids.get(&pid)?.made.spawn,
+                    &self.pids.get(&pid)?.running.spawn,
                 ),
                 None => (None, what),
             };
@@ -108,38 +103,39 @@ impl ProcessTable {
         // A process that has failed to start is reaped in a moment.
         let main = self.pids.get(&pid).filter(|main| main.failure.is_none())?;
         let RunningProcess {
-            quarters,
+            confinement,
             disk,
             verdict,
             input,
             written,
-            mark,
+            tag,
             memory_mib: _,
             spawn: _,
             visits: _,
             reaped: _,
-        } = &main.made;
-        let Confinement { cell, slot } = quarters;
+        } = &main.running;
+        let Confinement { sandbox, slot } = confinement;
         handover.cells.extend(
-            cell.as_ref()
-                .map(|cell| (cell.init_pid(), cell.save(passed))),
+            sandbox
+                .as_ref()
+                .map(|sandbox| (sandbox.init_pid(), sandbox.save(passed))),
         );
         let [stdout, stderr] = written.save(held, passed).map(Some);
         let Usage {
             cpu_us,
             max_memory_kib,
-        } = main.made.usage_of_others();
+        } = main.running.usage_of_others();
         Some(SavedTask {
             pid,
             cpu_us,
             max_memory_kib,
-            mark: mark.map(|mark| mark.0),
+            tag: tag.map(|tag| tag.0),
             verdict: verdict.clone(),
             stdout,
             stderr,
             input: input.as_ref().and_then(|input| input.save(passed)),
             cgroup: slot.as_ref().map(|slot| slot.save()),
-            cell: cell.as_ref().map(|cell| cell.init_pid()),
+            cell: sandbox.as_ref().map(|sandbox| sandbox.init_pid()),
             lent: self.servers.lent(pid).map(|lent| lent.save(passed)),
             disk: disk.as_deref().cloned(),
         })
@@ -165,8 +161,8 @@ impl ProcessTable {
             },
             now(),
         );
-        if let (Some(marks), Some(last)) = (&shared.marks, handover.last_mark) {
-            marks.continue_below(TaskTag(last));
+        if let (Some(tags), Some(last)) = (&shared.tags, handover.last_tag) {
+            tags.continue_below(TaskTag(last));
         }
         if let Some(cgroups) = &shared.cgroups {
             let used = handover
@@ -178,11 +174,11 @@ impl ProcessTable {
                 &used.map(|cgroup| cgroup.name.as_str()).collect::<Vec<_>>(),
             );
         }
-        let cells = handover
+        let sandboxes = handover
             .cells
             .into_iter()
             .map(|(init, saved)| Ok((init, Arc::new(Sandbox::restore(init, saved, files)?))));
-        let cells = cells.collect::<io::Result<HashMap<_, _>>>()?;
+        let sandboxes = sandboxes.collect::<io::Result<HashMap<_, _>>>()?;
         for saved in handover.processes {
             let signal = if saved.killed {
                 Signal::Kill
@@ -202,15 +198,20 @@ impl ProcessTable {
                 .and_then(order_of)
                 .ok_or(io::ErrorKind::InvalidData)?;
             if let Some(task) = saved.running {
-                let cell = task
+                let sandbox = task
                     .cell
-                    .map(|init| cells.get(&init).cloned().ok_or(io::ErrorKind::InvalidData))
+                    .map(|init| {
+                        sandboxes
+                            .get(&init)
+                            .cloned()
+                            .ok_or(io::ErrorKind::InvalidData)
+                    })
                     .transpose()?;
-                self.restore_task(shared, &order, task, cell, files)?;
+                self.restore_task(shared, &order, task, sandbox, files)?;
             }
             self.core.restore(order, course);
         }
-        Ok(self.pids.keys().chain(cells.keys()).copied().collect())
+        Ok(self.pids.keys().chain(sandboxes.keys()).copied().collect())
     }
 
     fn restore_task(
@@ -218,11 +219,11 @@ impl ProcessTable {
         shared: &Shared,
         order: &Order<Spawn>,
         task: SavedTask,
-        cell: Option<Arc<Sandbox>>,
+        sandbox: Option<Arc<Sandbox>>,
         files: &Inherited,
     ) -> io::Result<()> {
         let pid = task.pid;
-        let mark = task.mark.map(TaskTag);
+        let tag = task.tag.map(TaskTag);
         let spawn = order.what.clone();
         let slot = task
             .cgroup
@@ -233,22 +234,22 @@ impl ProcessTable {
             shared.listen_to(&lent)?;
             self.servers.lend(lent);
         }
-        let made = RunningProcess {
-            quarters: Confinement {
-                cell,
+        let running = RunningProcess {
+            confinement: Confinement {
+                sandbox,
                 slot: slot.transpose()?,
             },
             disk: task.disk.map(Arc::new),
             verdict: task.verdict,
             input: task
                 .input
-                .map(|saved| Input::restore(Arc::clone(&shared.rooms), saved, files))
+                .map(|saved| Input::restore(Arc::clone(&shared.writable_inputs), saved, files))
                 .transpose()?,
             written: shared.streams.restore(
                 [task.stdout, task.stderr].map(Option::unwrap_or_default),
                 files,
             )?,
-            mark,
+            tag,
             memory_mib: spawn.memory_mib,
             spawn,
             visits: None,
@@ -257,14 +258,14 @@ impl ProcessTable {
                 max_memory_kib: task.max_memory_kib,
             },
         };
-        self.marks.extend(mark);
-        self.reading.extend(made.input.as_ref().map(|_| pid));
+        self.tags.extend(tag);
+        self.reading.extend(running.input.as_ref().map(|_| pid));
         self.pids.insert(
             pid,
-            Main {
+            MainProcess {
                 key: order.key,
                 failure: None,
-                made,
+                running,
             },
         );
         Ok(())

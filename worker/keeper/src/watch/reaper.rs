@@ -1,0 +1,450 @@
+//! The reaping thread: reaps children, and ensures that no process of a task is left when its end is reported.
+//!
+//! An *orphan* is a descendant that lost its parent and was reparented to the keeper's main thread, which spawns
+//! nothing itself. Its [`TaskTag`] identifies its task. It may live as long as the task's main process, or through the
+//! grace period of a task that was asked to end; then it is killed with its descendants. The same holds for a *stray*,
+//! which a task created as a child of the keeper (`CLONE_PARENT`), and for orphans in a sandbox, which go to the
+//! sandbox's init.
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    isolation::sandbox::Tenant,
+    keeper::shared::Shared,
+    start::spawner,
+    system::{
+        clock::boottime_ms,
+        process,
+        process_tree::{self, Orphans},
+        signals,
+        task_tag::TaskTag,
+    },
+    table::{EndingTask, ProcessTable},
+};
+
+/// The timeout for a task's killed processes to exit: a process may hang in the kernel.
+const EXIT_TIMEOUT_MS: u64 = 2_000;
+/// The polling interval while ended tasks still have processes.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The most stopped children that are handled in one round.
+const MAX_STOPPED: usize = 1_024;
+/// The interval between searches for strays; long, because no task creates one by accident.
+const STRAY_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reaps every child as it ends, for as long as the keeper lives.
+/// `adopted` are the tasks and inits from before an upgrade; all else from that time is killed.
+pub(crate) fn run(shared: &Arc<Shared>, adopted: Vec<i32>) -> ! {
+    signals::block_all();
+    let mut reaper = Reaper::new(shared);
+    reaper.orphans = reaper.orphans.except(adopted);
+    reaper.settle();
+
+    loop {
+        reaper.wake_stopped();
+
+        if let Some(pid) = process::ended_child() {
+            reaper.reap(pid);
+        } else if !reaper.leaving.is_empty() {
+            process::await_child(Some(POLL_INTERVAL));
+        } else {
+            process::await_child(reaper.time_until_stray_search());
+            if !reaper.is_stray_search_due() {
+                continue;
+            }
+        }
+
+        reaper.find_strays();
+        reaper.settle();
+    }
+}
+
+struct Reaper<'a> {
+    shared: &'a Arc<Shared>,
+    orphans: Orphans,
+    /// The orphans that were seen and not reaped yet.
+    known: HashMap<i32, Orphan>,
+    /// Tasks whose main process has exited, and whose end is not reported yet.
+    leaving: Vec<LeavingTask>,
+    /// The keeper's own tag, shared by processes that belong to no task yet.
+    untagged: Option<TaskTag>,
+    /// The time of the next search for strays; set if a task has ended since the last search, or there are suspects.
+    strays_due: Option<Instant>,
+    /// The number of the latest spawn that had begun when the suspects were found.
+    suspected: u64,
+}
+
+/// A task whose end waits for its other processes.
+struct LeavingTask {
+    task: EndingTask,
+    /// The time at which the end is reported regardless; set when the first of those processes is killed.
+    deadline_ms: Option<u64>,
+}
+
+impl LeavingTask {
+    /// Sets the deadline, unless there is one.
+    fn start_timeout(&mut self, now_ms: u64) {
+        self.deadline_ms.get_or_insert(now_ms + EXIT_TIMEOUT_MS);
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Orphan {
+    tag: Option<TaskTag>,
+    /// The number of the latest spawn when the orphan was found: its task may run but not be in the table yet.
+    latest_spawn: u64,
+    killed: bool,
+}
+
+impl<'a> Reaper<'a> {
+    fn new(shared: &'a Arc<Shared>) -> Reaper<'a> {
+        Reaper {
+            shared,
+            orphans: Orphans::new(),
+            known: HashMap::new(),
+            leaving: Vec::new(),
+            untagged: TaskTag::of(std::process::id() as i32),
+            strays_due: None,
+            suspected: 0,
+        }
+    }
+
+    /// Resumes children that were stopped before exec. Any process of the same user can stop them, which would block
+    /// the spawning thread.
+    fn wake_stopped(&mut self) {
+        for pid in std::iter::from_fn(process::stopped_child).take(MAX_STOPPED) {
+            let is_known = self.shared.lock().knows(pid);
+            if !is_known && !self.orphans.look().contains(&pid) {
+                process::signal(pid, libc::SIGCONT);
+            }
+        }
+    }
+
+    /// Reaps a child that has ended. If it was a task's main process, that task is leaving from now on.
+    fn reap(&mut self, pid: i32) {
+        let mut table = self.shared.lock();
+        if !table.knows(pid) {
+            let is_orphan = self.known.contains_key(&pid) || self.orphans.look().contains(&pid);
+            if is_orphan {
+                drop(table);
+                return self.reap_orphan(pid);
+            }
+
+            // A child may exit before its spawning thread has entered it in the table.
+            let latest_spawn = table.latest_spawn();
+            while !table.knows(pid) && !table.has_finished_spawns(latest_spawn) {
+                table = self
+                    .shared
+                    .entered
+                    .wait(table)
+                    .expect("a panic ends the process");
+            }
+        }
+
+        let task = table.reap(pid, boottime_ms());
+        drop(table);
+        self.orphans.reaped(pid);
+
+        let Some(task) = task else {
+            // The child may have been a fork server or a spare.
+            return self.shared.wake_servers();
+        };
+        self.leaving.push(LeavingTask {
+            task,
+            deadline_ms: None,
+        });
+        if self.strays_due.is_none() {
+            self.strays_due = Some(Instant::now() + STRAY_SEARCH_INTERVAL);
+        }
+    }
+
+    /// Reaps an orphan, and adds its resource usage to its task.
+    fn reap_orphan(&mut self, pid: i32) {
+        let tag = match self.known.remove(&pid) {
+            Some(orphan) => orphan.tag,
+            None => TaskTag::of(pid),
+        };
+        let Ok(used) = process::reap(pid) else { return };
+        let Some(tag) = tag else { return };
+
+        let mut leaving_tasks = self.leaving.iter_mut().map(|leaving| &mut leaving.task);
+        match leaving_tasks.find(|task| task.tag() == Some(tag)) {
+            Some(task) => task.used.include(used.usage()),
+            None => self.shared.lock().count_orphan(tag, used.usage()),
+        }
+    }
+
+    /// Kills the leftover processes of leaving tasks, and reports the tasks that have none left.
+    fn settle(&mut self) {
+        self.find_orphans();
+        if !self.known.is_empty() {
+            self.end_orphans();
+        }
+
+        let now_ms = boottime_ms();
+        let mut ended = Vec::new();
+        for mut leaving in std::mem::take(&mut self.leaving) {
+            let is_sandbox_clear = self.clear_sandbox(&mut leaving, now_ms);
+            let are_guests_gone = self.clear_guests(&mut leaving, now_ms);
+            let are_orphans_gone = self.check_orphans(&mut leaving, now_ms);
+
+            let is_all_gone = is_sandbox_clear && are_guests_gone && are_orphans_gone;
+            let is_overdue = leaving
+                .deadline_ms
+                .is_some_and(|deadline_ms| deadline_ms <= now_ms);
+            if is_all_gone || is_overdue {
+                ended.push(leaving.task);
+            } else {
+                self.leaving.push(leaving);
+            }
+        }
+
+        if !ended.is_empty() {
+            self.shared
+                .report_ends(ended, |_| spawner::dispatch(self.shared));
+        }
+    }
+
+    /// Records the orphans that are new.
+    fn find_orphans(&mut self) {
+        for pid in self.orphans.look() {
+            self.known.entry(pid).or_insert_with(|| {
+                let latest_spawn = self.shared.lock().latest_spawn();
+                Orphan {
+                    tag: TaskTag::of(pid),
+                    latest_spawn,
+                    killed: false,
+                }
+            });
+        }
+    }
+
+    /// Kills the orphans that may not live any longer, with their descendants.
+    fn end_orphans(&mut self) {
+        let table = self.shared.lock();
+        let mut doomed = Vec::new();
+        for (pid, orphan) in &self.known {
+            if !orphan.killed && !self.may_live(orphan, &table) {
+                doomed.push(*pid);
+            }
+        }
+        drop(table);
+
+        for pid in doomed {
+            process_tree::kill(pid);
+            if let Some(orphan) = self.known.get_mut(&pid) {
+                orphan.killed = true;
+            }
+        }
+    }
+
+    /// Whether an orphan's task runs, may be starting, or is in its grace period.
+    fn may_live(&self, orphan: &Orphan, table: &ProcessTable) -> bool {
+        let Some(tag) = orphan.tag else {
+            return false;
+        };
+
+        let mut leaving_tasks = self.leaving.iter().map(|leaving| &leaving.task);
+        if let Some(task) = leaving_tasks.find(|task| task.tag() == Some(tag)) {
+            return table.has_grace(&task.key);
+        }
+
+        let may_be_starting = !table.has_finished_spawns(orphan.latest_spawn);
+        table.is_tagged(&tag) || may_be_starting
+    }
+
+    /// Kills a task's leftovers in its sandbox, except during a grace period; returns whether there were none.
+    fn clear_sandbox(&self, leaving: &mut LeavingTask, now_ms: u64) -> bool {
+        let task = &mut leaving.task;
+        let Some(sandbox) = task.sandbox() else {
+            return true;
+        };
+
+        let mut leftovers = sandbox.orphans(task.tag());
+        if sandbox.tenant() == Tenant::Server && task.tag() != self.untagged {
+            // Without `CAP_SYS_RESOURCE` the keeper can't tag the process of another user.
+            leftovers.extend(sandbox.orphans(self.untagged));
+        }
+        if leftovers.is_empty() {
+            return true;
+        }
+        if self.shared.lock().has_grace(&task.key) {
+            return false;
+        }
+
+        // Unless the init counts these, their cpu time is read once, while they live.
+        let is_first_kill = leaving.deadline_ms.is_none();
+        let cpu_ms = if is_first_kill && !sandbox.counts_orphans() {
+            process_tree::cpu_ms(leftovers.clone())
+        } else {
+            0
+        };
+
+        match sandbox.tenant() {
+            Tenant::Task => sandbox.kill(),
+            // The server and its other tasks live in this sandbox too.
+            Tenant::Server => {
+                for pid in leftovers {
+                    process_tree::kill(pid);
+                }
+            }
+        }
+
+        task.used.cpu_ms += cpu_ms;
+        leaving.start_timeout(now_ms);
+        false
+    }
+
+    /// Kills a task's guests, except during a grace period; returns whether there were none.
+    fn clear_guests(&self, leaving: &mut LeavingTask, now_ms: u64) -> bool {
+        if !leaving.task.has_guests() {
+            return true;
+        }
+
+        let table = self.shared.lock();
+        if !table.has_grace(&leaving.task.key) {
+            table.dismiss_guests(leaving.task.key);
+            leaving.start_timeout(now_ms);
+        }
+        false
+    }
+
+    /// Returns whether a task has no orphans left. Starts its timeout if one of them was killed.
+    fn check_orphans(&self, leaving: &mut LeavingTask, now_ms: u64) -> bool {
+        let Some(tag) = leaving.task.tag() else {
+            return true;
+        };
+
+        let mut are_gone = true;
+        for orphan in self.known.values().filter(|orphan| orphan.tag == Some(tag)) {
+            are_gone = false;
+            if orphan.killed {
+                leaving.start_timeout(now_ms);
+            }
+        }
+        are_gone
+    }
+
+    fn time_until_stray_search(&self) -> Option<Duration> {
+        Some(self.strays_due?.saturating_duration_since(Instant::now()))
+    }
+
+    fn is_stray_search_due(&self) -> bool {
+        self.strays_due.is_some_and(|due| Instant::now() >= due)
+    }
+
+    /// Periodically records strays: children that are unknown to the table in two searches in a row.
+    fn find_strays(&mut self) {
+        if !self.is_stray_search_due() {
+            return;
+        }
+
+        let next_search = Instant::now() + STRAY_SEARCH_INTERVAL;
+        let mut table = self.shared.lock();
+        if !table.has_finished_spawns(self.suspected) {
+            // A spawn that was under way at the last search is not in the table yet.
+            self.strays_due = Some(next_search);
+            return;
+        }
+
+        self.confirm_suspects(&mut table);
+        self.find_suspects(&mut table);
+
+        self.suspected = table.latest_spawn();
+        self.strays_due = if table.suspects.is_empty() {
+            None
+        } else {
+            Some(next_search)
+        };
+    }
+
+    /// Treats the suspects of the last search as orphans, if the table still doesn't know them.
+    fn confirm_suspects(&mut self, table: &mut ProcessTable) {
+        for (pid, tag) in std::mem::take(&mut table.suspects) {
+            // A different tag means that the process id was reused.
+            if !table.knows(pid) && TaskTag::of(pid) == tag {
+                self.known.entry(pid).or_insert(Orphan {
+                    tag,
+                    latest_spawn: 0,
+                    killed: false,
+                });
+            }
+        }
+    }
+
+    /// Lists the keeper's children that have a task's tag, but are neither in the table nor known as orphans.
+    fn find_suspects(&self, table: &mut ProcessTable) {
+        for pid in process_tree::children(std::process::id() as i32) {
+            let tag = TaskTag::of(pid);
+            let has_task_tag = tag.is_some() && tag != self.untagged;
+            let is_known = table.knows(pid) || self.known.contains_key(&pid);
+            if has_task_tag && !is_known {
+                table.suspects.insert(pid, tag);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::process::{Child, Command};
+
+    use super::*;
+
+    /// A child that has the tag of a task of which nobody knows.
+    fn tagged(shared: &Shared) -> (Child, i32, Option<TaskTag>) {
+        let child = Command::new("sleep").arg("60").spawn().unwrap();
+        let pid = child.id() as i32;
+        let tag = shared.next_tag();
+        assert!(tag.unwrap().put_on(pid));
+        (child, pid, tag)
+    }
+
+    #[test]
+    fn an_orphan_lives_as_long_as_its_task_may_be_in_the_making() {
+        let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
+        let (mut child, pid, tag) = tagged(&shared);
+        let latest_spawn = shared.lock().begin_spawn();
+        let mut reaper = Reaper::new(&shared);
+        reaper.known.insert(
+            pid,
+            Orphan {
+                tag,
+                latest_spawn,
+                killed: false,
+            },
+        );
+        reaper.end_orphans();
+        assert!(!reaper.known[&pid].killed);
+        // The orphan can't belong to a spawn that begins later.
+        shared.lock().begin_spawn();
+        shared.lock().end_spawn(latest_spawn);
+        reaper.end_orphans();
+        assert!(reaper.known[&pid].killed);
+        child.wait().unwrap();
+    }
+
+    #[test]
+    fn a_stray_is_found_while_other_processes_are_made_all_the_time() {
+        let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
+        let mut making = shared.lock().begin_spawn();
+        let (mut child, pid, _) = tagged(&shared);
+        let mut reaper = Reaper::new(&shared);
+        for found in [false, true] {
+            reaper.strays_due = Some(Instant::now());
+            reaper.find_strays();
+            assert_eq!(reaper.known.contains_key(&pid), found);
+            let next = shared.lock().begin_spawn();
+            shared
+                .lock()
+                .end_spawn(std::mem::replace(&mut making, next));
+        }
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+}
