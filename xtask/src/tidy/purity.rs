@@ -88,7 +88,7 @@ mod tests {
     fn clippy_finds_impure_code_under_any_name() -> anyhow::Result<()> {
         let workspace = Workspace::open(Profile::Ci)?;
         if !workspace.is_linted {
-            eprintln!("SKIPPED: it needs clippy: run `rustup component add clippy`");
+            test_needs::skip("clippy", "run `rustup component add clippy`");
             return Ok(());
         }
 

@@ -496,8 +496,8 @@ mod tests {
     #[test]
     fn only_a_task_of_the_same_job_inherits_folders_and_only_unused_ones() {
         use std::os::unix::fs::PermissionsExt;
-        if !rustix::process::geteuid().is_root() {
-            return eprintln!("SKIPPED: only root gives files away");
+        if !test_needs::Need::OtherUsers.is_met() {
+            return;
         }
         let check = |next: &str, task: fn(&Path), is_inherited: bool| {
             let tasks = tempfile::tempdir().unwrap();

@@ -649,7 +649,7 @@ mod tests {
             let problem = read(folder.path(), extra, Keys::default()).unwrap_err();
             assert!(problem.contains(named), "{extra}: {problem}");
         }
-        if rustix::process::geteuid().is_root() {
+        if test_needs::Need::OtherUsers.is_met() {
             let closed = std::os::unix::fs::PermissionsExt::from_mode(0o700);
             std::fs::set_permissions(folder.path(), closed).unwrap();
             let flags = Keys {
@@ -662,8 +662,6 @@ mod tests {
                 problem.contains(&*folder.path().to_string_lossy()),
                 "{problem}"
             );
-        } else {
-            eprintln!("SKIPPED in part: only root can give tasks other users");
         }
         let flags = Keys {
             name: Some("w2".to_owned()),

@@ -276,8 +276,8 @@ mod tests {
 
     #[test]
     fn a_task_gets_its_own_and_not_what_it_shares() {
-        if !rustix::process::geteuid().is_root() {
-            return eprintln!("SKIPPED: only root can give files away");
+        if !test_needs::Need::OtherUsers.is_met() {
+            return;
         }
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("1.0.1");
@@ -313,8 +313,8 @@ mod tests {
 
     #[test]
     fn what_a_user_may_not_read_is_not_read_for_it() {
-        if !rustix::process::geteuid().is_root() {
-            return eprintln!("SKIPPED: only root can act as others");
+        if !test_needs::Need::OtherUsers.is_met() {
+            return;
         }
         let root = tempfile::tempdir().unwrap();
         fs::set_permissions(root.path(), Permissions::from_mode(0o755)).unwrap();

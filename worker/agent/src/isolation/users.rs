@@ -312,8 +312,8 @@ mod tests {
 
     #[test]
     fn whoever_has_files_or_processes_is_passed_over() {
-        if !rustix::process::geteuid().is_root() {
-            return eprintln!("SKIPPED: only root can give files away");
+        if !test_needs::Need::OtherUsers.is_met() {
+            return;
         }
         let state = tempfile::tempdir().unwrap();
         let left = tempfile::NamedTempFile::new_in("/var/tmp").unwrap();

@@ -12,14 +12,14 @@ use proto::v1::{
     Blob, Cause, ForkServer, Input, JobSpec, LocalFile, LogStream, Output, Resources,
     report_item::Item,
 };
+use test_needs::Need;
 
 /// The default configuration of a worker that root starts.
 const DEFAULT_CONFIG: &str = "# no task_users\n";
 
-/// A grid in a folder that other users can reach, and its worker's starter; `None` skips the test unless run as root.
+/// A grid in a folder that other users can reach, and its worker's starter; `None` skips the test where tasks can't have other users.
 async fn start() -> Option<(Grid, impl Fn(&Grid) -> Agent)> {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: only root can give a process another user");
+    if !Need::OtherUsers.is_met() {
         return None;
     }
     let grid = Grid::start().await;
@@ -254,12 +254,17 @@ struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     fn mount(path: PathBuf) -> Option<Self> {
+        if !Need::Mounts.is_met() {
+            return None;
+        }
+
         fs::create_dir_all(&path).unwrap();
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"])
             .arg(&path)
             .status();
-        status.unwrap().success().then(|| Self(path))
+        assert!(status.unwrap().success());
+        Some(Self(path))
     }
 }
 
@@ -279,7 +284,7 @@ async fn a_shared_home_that_fills_the_disk_ends_its_task_and_is_deleted() {
         return;
     };
     let Some(_disk) = SmallDisk::mount(grid.state_dir()) else {
-        return eprintln!("SKIPPED: mounting is refused");
+        return;
     };
     let _agent = start_worker(&grid);
     let mut session = grid.session().await;

@@ -13,8 +13,7 @@ use worker_keeper::{
 
 use super::{
     grid::{Keeper, exists, key, stdout, until},
-    sandboxes::{isolation, shell, sleepers},
-    task_users::start,
+    sandboxes::{isolation, shell, sleepers, start},
     upgrades::upgrade,
 };
 

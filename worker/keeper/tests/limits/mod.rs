@@ -7,8 +7,7 @@ use worker_keeper::protocol::{End, Exited, Network, Sandbox, Spawn, Stop, from_a
 
 use super::{
     grid::{Keeper, key, stdout, until},
-    sandboxes::{run, shell, sleepers},
-    task_users,
+    sandboxes::{self, run, shell, sleepers},
     upgrades::upgrade,
 };
 
@@ -16,7 +15,7 @@ use super::{
 const USER: u32 = 2_000_999_300;
 
 fn start() -> Option<Keeper> {
-    let keeper = task_users::start()?;
+    let keeper = sandboxes::start()?;
     let version = worker_keeper::probe(&Sandbox {
         network: Network::None.into(),
         ..Sandbox::default()
@@ -26,7 +25,7 @@ fn start() -> Option<Keeper> {
     if std::env::var_os("MILLGRID_TEST_GUEST").is_some() {
         assert_eq!(version, Some(2));
     } else if version.is_none() {
-        eprintln!("SKIPPED: the keeper may make no cgroups here");
+        test_needs::skip("cgroups", "the keeper can't create any");
     }
     version.map(|_| keeper)
 }

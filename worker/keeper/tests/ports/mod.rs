@@ -9,8 +9,7 @@ use worker_keeper::{
 
 use super::{
     grid::{key, stdout, until},
-    sandboxes::{isolation, shell},
-    task_users::start,
+    sandboxes::{isolation, shell, start},
 };
 
 const USER: u32 = 2_000_999_600;

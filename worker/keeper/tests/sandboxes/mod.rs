@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use test_needs::Need;
 use worker_keeper::protocol::{
     End, Exited, Network, Sandbox, Spawn, Stop, TaskIsolation, from_agent::Message,
 };
@@ -9,11 +10,19 @@ use worker_keeper::protocol::{
 use super::{
     fork_servers::FORKED,
     grid::{Keeper, key, spawn, stdout, until},
-    task_users::{serve, start},
+    task_users::{self, serve},
 };
 
 /// Each test has a user that nobody else on this machine has, counted from this one.
 const USER: u32 = 2_000_999_100;
+
+/// A keeper that can build sandboxes; `None` skips the test where it can't.
+pub fn start() -> Option<Keeper> {
+    if !Need::Sandbox.is_met() {
+        return None;
+    }
+    task_users::start()
+}
 
 pub fn isolation(keeper: &Keeper, user: u32) -> Option<TaskIsolation> {
     let writable = vec![keeper.directory().to_str().unwrap().into()];

@@ -28,7 +28,7 @@ fn systemctl(verb: &str) {
 #[test]
 fn systemd_restarts_and_upgrades_the_worker_while_a_task_runs() {
     if std::env::var_os("MILLGRID_TEST_GUEST").is_none() {
-        return eprintln!("SKIPPED: this is not the virtual machine");
+        return test_needs::skip("a virtual machine", "the step `cgroup2` boots one");
     }
     let state = Path::new(STATE);
     systemctl("start");

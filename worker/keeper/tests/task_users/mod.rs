@@ -6,6 +6,7 @@ use std::{
     path::Path,
 };
 
+use test_needs::Need;
 use worker_keeper::protocol::{
     End, Feed, SetForkServer, Spawn, Stop, TaskIsolation, from_agent::Message,
 };
@@ -21,10 +22,9 @@ const OTHER: u32 = 2_000_999_002;
 /// The user whose processes stop one another.
 const HOSTILE: u32 = 2_000_999_003;
 
-/// A keeper whose directory other users can read; `None` skips the test unless run as root.
+/// A keeper whose directory other users can read; `None` skips the test where tasks can't have other users.
 pub fn start() -> Option<Keeper> {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: only root can give a process another user");
+    if !Need::OtherUsers.is_met() {
         return None;
     }
     let keeper = Keeper::start();

@@ -14,8 +14,8 @@ use worker_keeper::protocol::{
 use super::{
     grid::{Keeper, exists, key, signal, spawn, stdout, until},
     guests::{PRINT_ENVIRONMENT, beside},
-    sandboxes::{isolation, processes, run, shell, sleepers},
-    task_users::{serve, start},
+    sandboxes::{isolation, processes, run, shell, sleepers, start},
+    task_users::serve,
 };
 
 /// Each test has a user that nobody else on this machine has, counted from this one.

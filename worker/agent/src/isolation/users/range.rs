@@ -222,8 +222,11 @@ mod tests {
             let problem = TaskUsers::read(Some("200000-265535")).expect_err("this isn't root");
             assert!(problem.contains("only root"), "{problem}");
             assert_eq!(TaskUsers::read(None), Ok(TaskUsers::Worker));
-            return eprintln!("SKIPPED in part: only root can have a range of users");
         }
+        if !test_needs::Need::OtherUsers.is_met() {
+            return;
+        }
+
         for text in [
             "",
             "7",
