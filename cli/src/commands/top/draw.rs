@@ -161,12 +161,12 @@ impl Panes<'_, '_> {
             ),
         );
         let lines = log.lines();
-        let room = usize::from(area.height);
-        self.model.page.set(room);
+        let page_lines = usize::from(area.height);
+        self.model.page.set(page_lines);
         let visible = lines
             .iter()
-            .skip(lines.len().saturating_sub(room + log.back))
-            .take(room);
+            .skip(lines.len().saturating_sub(page_lines + log.back))
+            .take(page_lines);
         self.frame.render_widget(
             Paragraph::new(visible.map(|text| line(text)).collect::<Vec<_>>())
                 .scroll((0, log.left)),
@@ -182,11 +182,16 @@ impl Panes<'_, '_> {
 
     /// Draws the page of a table that has the selected row. Columns without room are left out from the right.
     fn table(&mut self, area: Rect, title: &str, mut table: Table, selected: Option<usize>) {
-        let room = rows_in(area);
+        let page_lines = rows_in(area);
         let count = table.rows.len();
-        let first = selected.unwrap_or_default() / room * room;
-        table.rows = table.rows.into_iter().skip(first).take(room).collect();
-        let part = if count > room {
+        let first = selected.unwrap_or_default() / page_lines * page_lines;
+        table.rows = table
+            .rows
+            .into_iter()
+            .skip(first)
+            .take(page_lines)
+            .collect();
+        let part = if count > page_lines {
             format!("{}-{} of ", first + 1, first + table.rows.len())
         } else {
             String::new()

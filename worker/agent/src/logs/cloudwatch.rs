@@ -30,7 +30,7 @@ const QUEUE_BYTES: usize = 16 << 20;
 /// The bytes charged for a piece in addition to its content.
 const PIECE_OVERHEAD: u32 = 256;
 
-/// A piece, and its room in the queue.
+/// A piece, and its space in the queue.
 type Queued = (Piece, OwnedSemaphorePermit);
 
 /// Checks the name of a log group by CloudWatch's rules. An empty name means none.
@@ -47,7 +47,7 @@ pub fn group(name: Option<String>) -> Result<Option<String>, String> {
 /// Reads spools, and queues what is new in them.
 pub struct TaskLogs {
     queue: mpsc::UnboundedSender<Queued>,
-    room: Arc<Semaphore>,
+    space: Arc<Semaphore>,
     /// Bytes of ended tasks that found the queue full, since that was last logged.
     dropped: u64,
     /// The running task whose turn is next, so that tasks which write much don't starve the others.
@@ -81,7 +81,7 @@ impl TaskLogs {
     fn new(queue: mpsc::UnboundedSender<Queued>) -> Self {
         Self {
             queue,
-            room: Arc::new(Semaphore::new(QUEUE_BYTES)),
+            space: Arc::new(Semaphore::new(QUEUE_BYTES)),
             dropped: 0,
             next: None,
             sender: None,
@@ -101,7 +101,7 @@ impl TaskLogs {
             .iter_mut()
             .filter(|(_, record)| !matches!(record.calls, Calls::Over));
         for (key, record) in running.skip_while(|(key, _)| Some(**key) < first) {
-            if self.room.available_permits() < QUEUE_BYTES / 2 {
+            if self.space.available_permits() < QUEUE_BYTES / 2 {
                 self.next = Some(*key);
                 return;
             }
@@ -123,8 +123,8 @@ impl TaskLogs {
                 continue;
             };
             *forwarded += skipped + bytes.len() as u64;
-            let Ok(room) =
-                Arc::clone(&self.room).try_acquire_many_owned(bytes.len() as u32 + PIECE_OVERHEAD)
+            let Ok(permit) =
+                Arc::clone(&self.space).try_acquire_many_owned(bytes.len() as u32 + PIECE_OVERHEAD)
             else {
                 self.dropped += bytes.len() as u64;
                 continue;
@@ -138,7 +138,7 @@ impl TaskLogs {
                 bytes,
             };
             // A sender that has ended has logged why.
-            let _ = self.queue.send((piece, room));
+            let _ = self.queue.send((piece, permit));
         }
     }
 }
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_that_flood_take_turns_and_leave_room_for_those_that_end() {
+    fn tasks_that_flood_take_turns_and_leave_space_for_those_that_end() {
         let folder = tempfile::tempdir().unwrap();
         let (queue, mut queued) = mpsc::unbounded_channel();
         let spool = fs::File::create(folder.path().join(STDOUT)).unwrap();
@@ -231,7 +231,7 @@ mod tests {
         for length in [1 << 30, 2 << 30] {
             spool.set_len(length).unwrap();
             logs.forward_running(&mut records);
-            assert!(logs.room.available_permits() > QUEUE_BYTES / 3);
+            assert!(logs.space.available_permits() > QUEUE_BYTES / 3);
             while let Ok((piece, _)) = queued.try_recv() {
                 assert_eq!(piece.skipped, length - PIECE_BYTES);
                 served.push(piece.key.job);

@@ -21,13 +21,13 @@ pub(crate) enum SpawnStep {
     Cgroup,
     Orphaned,
     /// Putting on the task's tag.
-    Mark,
+    Tag,
     Stdin,
     Stdout,
     Stderr,
     Control,
     /// Entering the task's isolation.
-    Room,
+    Isolation,
     Directory,
     Signals,
     Program,

@@ -190,13 +190,13 @@ unsafe fn set_up(setup: &ChildSetup<'_>) -> Result<(), FailedStep> {
     unsafe {
         check(SpawnStep::Group, lead_new_group(setup))?;
         check(SpawnStep::Orphaned, die_with(setup.parent))?;
-        check(SpawnStep::Mark, tag_or_become_subreaper(setup.tag))?;
+        check(SpawnStep::Tag, tag_or_become_subreaper(setup.tag))?;
         check(SpawnStep::Cgroup, enter_cgroups(setup.cgroups))?;
         redirect(setup.files)?;
 
         // Privileges are dropped after the steps that need them, and before any path from the task is touched.
         let is_isolated = prepared.isolation.enter(prepared.alias.as_ref());
-        check(SpawnStep::Room, is_isolated)?;
+        check(SpawnStep::Isolation, is_isolated)?;
         // Changing the user clears the parent-death signal.
         check(SpawnStep::Orphaned, die_with(setup.parent))?;
 

@@ -37,14 +37,14 @@ pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiv
     let mut events = Events::default();
     loop {
         if events.is_empty() {
-            let Some((piece, _room)) = queue.recv().await else {
+            let Some((piece, _permit)) = queue.recv().await else {
                 return;
             };
             events.add(&piece);
             sleep(BATCH_DELAY).await;
         }
         while !events.fill_a_batch()
-            && let Ok((piece, _room)) = queue.try_recv()
+            && let Ok((piece, _permit)) = queue.try_recv()
         {
             events.add(&piece);
         }
