@@ -4,6 +4,16 @@
 //! *Invariant*: nothing here does I/O, and nothing here depends on anything but prost and BLAKE3 (and tonic behind the
 //! feature `grpc`).
 
+// The crate is pure; `clippy.toml` lists what that rules out.
+#![cfg_attr(
+    not(test),
+    warn(
+        clippy::disallowed_macros,
+        clippy::disallowed_methods,
+        clippy::disallowed_types
+    )
+)]
+
 pub mod archives;
 pub mod budget;
 #[cfg(feature = "grpc")]

@@ -8,6 +8,16 @@
 //!
 //! *Invariant*: state changes by committed entries alone; everything else here is soft and dies with leadership.
 
+// The crate is pure; `clippy.toml` lists what that rules out.
+#![cfg_attr(
+    not(test),
+    warn(
+        clippy::disallowed_macros,
+        clippy::disallowed_methods,
+        clippy::disallowed_types
+    )
+)]
+
 pub mod calendar;
 pub mod limits;
 pub mod refusal;

@@ -5,6 +5,16 @@
 //!
 //! *Invariant*: the same trace, terms and seed give the same outcome; no clock, no file and no hash order is used.
 
+// The crate is pure; `clippy.toml` lists what that rules out.
+#![cfg_attr(
+    not(test),
+    warn(
+        clippy::disallowed_macros,
+        clippy::disallowed_methods,
+        clippy::disallowed_types
+    )
+)]
+
 mod default_pools;
 mod faults;
 mod leader;

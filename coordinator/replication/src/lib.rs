@@ -46,6 +46,21 @@
 //! disk. A message that answers for something on the disk (a vote, an acknowledgement) is held back inside the
 //! replica until `Persisted` was stepped; only the leader's appends leave before its own disk has them.
 
+// The crate is pure except for its files; `clippy.toml` lists what that rules out.
+#![cfg_attr(
+    not(test),
+    warn(
+        clippy::disallowed_macros,
+        clippy::disallowed_methods,
+        clippy::disallowed_types
+    )
+)]
+
+#[allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "it reads and writes files"
+)]
 mod directory;
 mod error;
 mod inputs_outputs;
@@ -55,6 +70,11 @@ mod recovered;
 mod replica;
 mod rng;
 mod settings;
+#[allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "it reads and writes files"
+)]
 mod snapshots;
 mod volume;
 

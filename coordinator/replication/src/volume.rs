@@ -4,6 +4,11 @@ use std::{io, path::PathBuf};
 
 use crate::ReplicaError;
 
+#[allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "it reads and writes files"
+)]
 mod file;
 mod memory;
 

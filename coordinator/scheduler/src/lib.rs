@@ -11,9 +11,22 @@
 //! `job` (the record of a job and of its tasks), `sharing` (queues and access), `apply` (a file per command), `plan`,
 //! `explain`, `view`, `submission`, `retention` (history and memory), `rules`, `snapshot`.
 
+// The crate is pure; `clippy.toml` lists what that rules out.
+#![cfg_attr(
+    not(test),
+    warn(
+        clippy::disallowed_macros,
+        clippy::disallowed_methods,
+        clippy::disallowed_types
+    )
+)]
+// `apply` has integers only, so that every replica and release computes the same. Plans and views may use floats.
+#![cfg_attr(not(test), warn(clippy::float_arithmetic, clippy::cast_precision_loss))]
+
 mod apply;
 mod explain;
 mod job;
+#[allow(clippy::float_arithmetic, clippy::cast_precision_loss)]
 mod plan;
 mod resources;
 mod retention;
@@ -22,6 +35,7 @@ mod sharing;
 mod snapshot;
 mod state;
 mod submission;
+#[allow(clippy::float_arithmetic, clippy::cast_precision_loss)]
 mod view;
 
 pub use apply::{HighestIds, Interrupted, SLOT_AHEAD_MS, check_schedule_name, name_of, request_of};

@@ -2,6 +2,15 @@
 //! object. Workers write them; coordinators read and verify them ([`proof`]).
 
 #![deny(missing_docs)]
+// The crate is pure; `clippy.toml` lists what that rules out.
+#![cfg_attr(
+    not(test),
+    warn(
+        clippy::disallowed_macros,
+        clippy::disallowed_methods,
+        clippy::disallowed_types
+    )
+)]
 
 pub mod bundle;
 pub mod copies;

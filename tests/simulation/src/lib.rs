@@ -7,6 +7,16 @@
 //!
 //! *Invariant*: the same seed gives the same history, to the bit; no clock, no thread and no hash order is used.
 
+// The crate is pure; `clippy.toml` lists what that rules out.
+#![cfg_attr(
+    not(test),
+    warn(
+        clippy::disallowed_macros,
+        clippy::disallowed_methods,
+        clippy::disallowed_types
+    )
+)]
+
 mod call;
 mod client;
 mod faults;

@@ -7,6 +7,16 @@
 //! *Invariant*: no I/O, no clock, no randomness, no iteration over hashed collections.
 //! *Invariant*: nothing is started but for a grant to the present session while its deadline lies ahead.
 
+// The crate is pure; `clippy.toml` lists what that rules out.
+#![cfg_attr(
+    not(test),
+    warn(
+        clippy::disallowed_macros,
+        clippy::disallowed_methods,
+        clippy::disallowed_types
+    )
+)]
+
 mod attempts;
 mod cached;
 mod contact;
