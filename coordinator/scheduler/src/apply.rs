@@ -38,14 +38,17 @@ pub use restore::{HighestIds, Interrupted};
 pub(crate) use retry::ordinals_in;
 pub use schedules::{SLOT_AHEAD_MS, check_schedule_name};
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
+use imbl::{OrdMap, OrdSet};
 use proto::internal::{Mark, NoteRefusal, OrdinalRange, Request, command::Command};
 
+use self::dependencies::jobs_waiting_for;
 use crate::{
     Event, Feature, Outcome, Rejection, State,
-    job::{OptionalTime, Span},
-    sharing::budgets::Scope,
+    job::{Job, OptionalTime, Span},
+    sharing::{budgets::Scope, queue::Queue},
+    state::indexes::Indexes,
 };
 
 /// The application of one entry.
@@ -55,15 +58,30 @@ pub(crate) struct Transition<'s> {
     /// Jobs that a command changed, before [`Transition::settle`].
     touched: Vec<u64>,
     /// Changed tasks of jobs that others wait for task by task, and of sequential arrays.
-    twins: Vec<(u64, u32, u32)>,
+    twins: Vec<TaskRange>,
     /// Jobs that the entry changed.
     changed_jobs: BTreeSet<u64>,
-    /// Tasks that the entry changed: job, first, count.
-    changed_tasks: Vec<(u64, u32, u32)>,
+    /// Tasks that the entry changed.
+    changed_tasks: Vec<TaskRange>,
     /// Scopes whose budgets a command changed or charged, before [`Transition::settle`].
     changed_scopes: BTreeSet<Scope>,
     /// Jobs that may have reached their cost limit by a command, before [`Transition::settle`].
     costly_jobs: Vec<u64>,
+}
+
+/// Consecutive tasks of one job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct TaskRange {
+    job: u64,
+    first: u32,
+    count: u32,
+}
+
+impl TaskRange {
+    /// The ordinal after the last task.
+    fn end(&self) -> u32 {
+        self.first + self.count
+    }
 }
 
 /// Generates the dispatch of commands from the table below, so that a new command needs only a new row.
@@ -74,6 +92,7 @@ macro_rules! commands {
         /// The request that a command answers once, however often it is sent.
         #[allow(unused_variables)]
         pub fn request_of(command: &Command) -> Option<&Request> {
+            // A row with `(request)` becomes `None.or(asked.request.as_ref())`, and any other row `None`.
             match command {
                 $(Command::$command(asked) => None$(.or(asked.$request.as_ref()))?,)*
             }
@@ -86,26 +105,14 @@ macro_rules! commands {
             }
         }
 
-        impl State {
-            /// Refuses a command that a member of an older release could not read: it must not even be proposed.
-            pub fn admit_kind(&self, command: &Command) -> Result<(), Rejection> {
-                self.admit_since(match command {
-                    Command::CreateToken(create) if !create.name.is_empty() => Feature::NamedTokens.since(),
-                    Command::CreateToken(create) if !create.labels.is_empty() => Feature::TokenLabels.since(),
-                    _ if pools::needs_machine_choice(command) => Feature::MachineChoice.since(),
-                    Command::StartMachines(start) if start.job_id != 0 => Feature::Gangs.since(),
-                    Command::SetPool(set) if set.auto_idle => Feature::AutoIdle.since(),
-                    Command::SetPool(set) if pools::has_newer_fields(set) => Feature::PoolLabels.since(),
-                    Command::CancelTasks(cancel) if cancel.max_grace_ms.is_some() => Feature::TighterStops.since(),
-                    Command::CancelTasks(cancel) if cancel.only_unstarted => Feature::BatchJobs.since(),
-                    Command::SetJob(set) if set.max_cost_nanos.is_some() => Feature::Budgets.since(),
-                    Command::RetryTasks(retry) if revisions::has_newer_fields(retry) => Feature::Revisions.since(),
-                    _ if queues::sets_patience(command) => Feature::Reservations.since(),
-                    _ if queues::has_newer_fields(command) => Feature::Preemption.since(),
-                    $(Command::$command(_) => $rules,)*
-                })
+        /// The first version of the rules that has a command.
+        fn first_rules_of(command: &Command) -> u32 {
+            match command {
+                $(Command::$command(_) => $rules,)*
             }
+        }
 
+        impl State {
             /// Refuses a command that the active rules don't know, or that fails its own validation.
             fn admit_new(&self, command: &Command) -> Result<(), Rejection> {
                 self.admit_kind(command)?;
@@ -203,7 +210,47 @@ commands! {
     Mark                    since 1: admit_always,       mark;
 }
 
+/// The feature that a command needs because it sets a field that is newer than the command itself.
+fn feature_of_newer_field(command: &Command) -> Option<Feature> {
+    let feature = match command {
+        Command::CreateToken(create) if !create.name.is_empty() => Feature::NamedTokens,
+        Command::CreateToken(create) if !create.labels.is_empty() => Feature::TokenLabels,
+
+        _ if pools::needs_machine_choice(command) => Feature::MachineChoice,
+        Command::StartMachines(start) if start.job_id != 0 => Feature::Gangs,
+        Command::SetPool(set) if set.auto_idle => Feature::AutoIdle,
+        Command::SetPool(set) if pools::has_newer_fields(set) => Feature::PoolLabels,
+
+        Command::CancelTasks(cancel) if cancel.max_grace_ms.is_some() => Feature::TighterStops,
+        Command::CancelTasks(cancel) if cancel.only_unstarted => Feature::BatchJobs,
+        Command::SetJob(set) if set.max_cost_nanos.is_some() => Feature::Budgets,
+        Command::RetryTasks(retry) if revisions::has_newer_fields(retry) => Feature::Revisions,
+
+        _ if queues::sets_patience(command) => Feature::Reservations,
+        _ if queues::has_newer_fields(command) => Feature::Preemption,
+
+        _ => return None,
+    };
+
+    Some(feature)
+}
+
+/// The owner who sent a command; empty if the command has no request.
+fn owner_of(request: &Option<Request>) -> &str {
+    request.as_ref().map_or("", |request| &request.owner)
+}
+
 impl State {
+    /// Refuses a command that a member of an older release could not read: it must not even be proposed.
+    pub fn admit_kind(&self, command: &Command) -> Result<(), Rejection> {
+        let needed_rules = match feature_of_newer_field(command) {
+            Some(feature) => feature.since(),
+            None => first_rules_of(command),
+        };
+
+        self.admit_since(needed_rules)
+    }
+
     /// Whether a command repeats a request that was accepted before: it would be answered again and change nothing.
     pub fn was_answered(&self, command: &Command) -> bool {
         matches!(self.answered_before(command), Ok(Some(_)))
@@ -211,10 +258,8 @@ impl State {
 
     /// The outcome of a request that was accepted before.
     pub(crate) fn answered_before(&self, command: &Command) -> Result<Option<Outcome>, Rejection> {
-        Ok(self
-            .requests
-            .answered(request_of(command))?
-            .map(|answer| answer.outcome(command)))
+        let answer = self.requests.answered(request_of(command))?;
+        Ok(answer.map(|answer| answer.outcome(command)))
     }
 
     /// Refuses exactly what applying the command now would refuse.
@@ -251,12 +296,16 @@ impl<'s> Transition<'s> {
             return Ok(outcome);
         }
         self.state.admit_new(command)?;
+
         self.meter_before(command);
         let outcome = self.carry_out(command);
+
+        let request = request_of(command);
         self.state
             .requests
-            .store(request_of(command), &outcome, self.state.time_ms);
+            .store(request, &outcome, self.state.time_ms);
         self.state.requests.bound(self.state.most_request_ids());
+
         self.settle();
         Ok(outcome)
     }
@@ -271,31 +320,23 @@ impl<'s> Transition<'s> {
         Outcome::Nothing
     }
 
-    /// The events of the whole entry.
+    /// The events of the whole entry: those of its commands, then the changed tasks, then the changed jobs.
     pub fn finish(mut self) -> Vec<Event> {
-        self.changed_tasks.sort_unstable();
-        let mut merged: Vec<(u64, u32, u32)> = Vec::with_capacity(self.changed_tasks.len());
-        for (job, first, count) in self.changed_tasks {
-            match merged.last_mut() {
-                Some((same, start, length)) if *same == job && first <= *start + *length => {
-                    *length = (*length).max(first + count - *start);
-                }
-                _ => merged.push((job, first, count)),
-            }
-        }
-        for (job, first, count) in merged {
-            self.state
-                .post_changed_tasks(job, Span::run(first, first + count));
+        for range in merge_ranges(self.changed_tasks) {
+            let span = Span::run(range.first, range.end());
+            self.state.post_changed_tasks(range.job, span);
             self.events.push(Event::TasksChanged {
-                job,
-                tasks: OrdinalRange::run(first, count),
+                job: range.job,
+                tasks: OrdinalRange::run(range.first, range.count),
             });
         }
-        self.events.extend(
-            self.changed_jobs
-                .into_iter()
-                .map(|job| Event::JobChanged { job }),
-        );
+
+        let job_events = self
+            .changed_jobs
+            .into_iter()
+            .map(|job| Event::JobChanged { job });
+        self.events.extend(job_events);
+
         self.events
     }
 
@@ -315,15 +356,17 @@ impl<'s> Transition<'s> {
 
     /// Notes that some tasks of a range have changed. The caller posts those that have ended to the outbox.
     fn touch_range(&mut self, job: u64, first: u32, count: u32) {
+        let range = TaskRange { job, first, count };
         self.touch(job);
-        if !self.state.indexes.twins.is_empty() || self.state.is_sequential(job) {
-            self.twins.push((job, first, count));
+
+        let may_be_awaited = !self.state.indexes.twins.is_empty() || self.state.is_sequential(job);
+        if may_be_awaited {
+            self.twins.push(range);
         }
+
         match self.changed_tasks.last_mut() {
-            Some((same, start, length)) if *same == job && *start + *length == first => {
-                *length += count
-            }
-            _ => self.changed_tasks.push((job, first, count)),
+            Some(last) if last.job == job && last.end() == first => last.count += count,
+            _ => self.changed_tasks.push(range),
         }
     }
 
@@ -331,97 +374,149 @@ impl<'s> Transition<'s> {
     fn settle(&mut self) {
         self.enforce_budgets();
         self.enforce_max_costs();
-        loop {
+
+        // Each step may touch further jobs and tasks.
+        self.settle_jobs();
+        while let Some(changed) = self.twins.pop() {
+            self.weigh_tasks_waiting_for(changed);
             self.settle_jobs();
-            let Some((id, first, count)) = self.twins.pop() else {
-                return self.state.count_footprints();
-            };
-            let waiting: Vec<u64> = self
-                .state
-                .indexes
-                .twins
-                .range((id, 0)..=(id, u64::MAX))
-                .map(|(_, waiting)| *waiting)
-                .collect();
-            for waiting in waiting {
-                self.weigh_twins(waiting, first, first + count);
-            }
-            if self.state.is_sequential(id) {
-                self.weigh_twins(id, first + 1, first + count + 1);
-            }
+        }
+
+        self.state.count_footprints();
+    }
+
+    /// Re-evaluates the tasks that wait for changed ones: their twins in other arrays, and their successors in a
+    /// sequential array.
+    fn weigh_tasks_waiting_for(&mut self, changed: TaskRange) {
+        let dependents: Vec<u64> =
+            jobs_waiting_for(&self.state.indexes.twins, changed.job).collect();
+        for dependent in dependents {
+            self.weigh_twins(dependent, changed.first, changed.end());
+        }
+
+        if self.state.is_sequential(changed.job) {
+            self.weigh_twins(changed.job, changed.first + 1, changed.end() + 1);
         }
     }
 
     fn settle_jobs(&mut self) {
         while let Some(id) = self.touched.pop() {
-            self.changed_jobs.insert(id);
-            self.state.index_budgets_of(id);
-            self.state.note_wait(id);
-            let State {
-                rules,
-                time_ms,
-                jobs,
-                indexes,
-                queues,
-                history,
-                wall_ms,
-                delays,
-                ..
-            } = &mut *self.state;
-            let job = jobs.get_mut(id).expect("a touched job exists");
-            let ended = job.ended();
-            let ends_now = ended && job.ended_ms.get().is_none();
-            if job.ended_ms.get().is_some() {
-                history.void(id, job);
-                history.set_free(*rules, id, job, false);
-            }
-            if ends_now {
-                job.end(
-                    *wall_ms,
-                    if *rules >= Feature::LogTime.since() {
-                        *time_ms
-                    } else {
-                        0
-                    },
-                );
-            } else if !ended {
-                (job.ended_ms, job.ended_s) = (OptionalTime::NONE, 0);
-            }
-            indexes.set_ready(id, job, job.ready());
-            indexes.set_open(id, job, !ended);
-            indexes.set_deadlines(id, job);
-            if let Some(time_ms) = job.not_before_ms() {
-                if ended {
-                    delays.remove(&(time_ms, id))
-                } else {
-                    delays.insert((time_ms, id))
-                };
-            }
-            let counts = job.counts;
-            let before = job.indexed;
-            job.indexed.queued = counts.queued();
-            job.indexed.unended = counts.unended();
-            job.indexed.publishing = counts.publishing;
-            let now = job.indexed;
-            indexes.count_unended(&job.settings, before.unended, now.unended);
-            indexes.count_unpublished(&job.settings.owner, before.publishing, now.publishing);
-            if now.queued != before.queued {
-                let queue = queues
-                    .get_mut(&job.settings.queue)
-                    .expect("a job's queue exists");
-                let now = u64::from(now.queued);
-                let before = u64::from(before.queued);
-                queue.count(&job.settings.owner, |load| {
-                    load.queued = load.queued + now - before
-                });
-            }
-            if ended {
-                self.state.weigh_for_history(id);
-            }
-            if ends_now {
-                self.state.post_job_end(id);
-                self.update_dependents(id);
-            }
+            self.settle_touched_job(id);
         }
+    }
+
+    /// Brings a changed job's end time and the indexes up to date. If the job has just ended, this also posts its end
+    /// and re-evaluates its dependents.
+    fn settle_touched_job(&mut self, id: u64) {
+        self.changed_jobs.insert(id);
+        self.state.index_budgets_of(id);
+        self.state.note_wait(id);
+
+        let State {
+            rules,
+            time_ms,
+            wall_ms,
+            jobs,
+            indexes,
+            queues,
+            history,
+            delays,
+            ..
+        } = &mut *self.state;
+        let job = jobs.get_mut(id).expect("a touched job exists");
+        let had_ended = job.ended_ms.get().is_some();
+        let has_ended = job.ended();
+        let ends_now = has_ended && !had_ended;
+
+        if had_ended {
+            // The history's copy of the job, if it has one, is stale.
+            history.void(id, job);
+            history.set_free(*rules, id, job, false);
+        }
+
+        if ends_now {
+            job.end(*wall_ms, log_time_of_end(*rules, *time_ms));
+        } else if !has_ended {
+            // A retry may have opened the job again.
+            job.ended_ms = OptionalTime::NONE;
+            job.ended_s = 0;
+        }
+
+        indexes.set_ready(id, job, job.ready());
+        indexes.set_open(id, job, !has_ended);
+        indexes.set_deadlines(id, job);
+        index_delay(delays, id, job);
+        recount_tasks(indexes, queues, job);
+
+        if has_ended {
+            self.state.weigh_for_history(id);
+        }
+        if ends_now {
+            self.state.post_job_end(id);
+            self.update_dependents(id);
+        }
+    }
+}
+
+/// Sorts ranges, and joins those of one job that overlap or adjoin.
+fn merge_ranges(mut ranges: Vec<TaskRange>) -> Vec<TaskRange> {
+    ranges.sort_unstable();
+
+    let mut merged: Vec<TaskRange> = Vec::with_capacity(ranges.len());
+    for range in ranges {
+        match merged.last_mut() {
+            Some(last) if last.job == range.job && range.first <= last.end() => {
+                last.count = last.end().max(range.end()) - last.first;
+            }
+            _ => merged.push(range),
+        }
+    }
+
+    merged
+}
+
+/// The log time to record for a job that ends now; 0 under rules that record none.
+fn log_time_of_end(rules: u32, now_ms: u64) -> u64 {
+    if rules >= Feature::LogTime.since() {
+        now_ms
+    } else {
+        0
+    }
+}
+
+/// Lists a job that waits for a start time in `delays`, unless it has ended.
+fn index_delay(delays: &mut OrdSet<(i64, u64)>, id: u64, job: &Job) {
+    let Some(not_before_ms) = job.not_before_ms() else {
+        return;
+    };
+
+    if job.ended() {
+        delays.remove(&(not_before_ms, id));
+    } else {
+        delays.insert((not_before_ms, id));
+    }
+}
+
+/// Carries the changes of a job's task counts over to the totals of its owner and its queue.
+fn recount_tasks(indexes: &mut Indexes, queues: &mut OrdMap<Arc<str>, Queue>, job: &mut Job) {
+    let before = job.indexed;
+    job.indexed.queued = job.counts.queued();
+    job.indexed.unended = job.counts.unended();
+    job.indexed.publishing = job.counts.publishing;
+    let after = job.indexed;
+
+    let settings = &job.settings;
+    indexes.count_unended(settings, before.unended, after.unended);
+    indexes.count_unpublished(&settings.owner, before.publishing, after.publishing);
+
+    let queued_before = u64::from(before.queued);
+    let queued_after = u64::from(after.queued);
+    if queued_after != queued_before {
+        let queue = queues
+            .get_mut(&settings.queue)
+            .expect("a job's queue exists");
+        queue.count(&settings.owner, |load| {
+            load.queued = load.queued + queued_after - queued_before;
+        });
     }
 }

@@ -1,7 +1,7 @@
 //! Cancellation. A queued task is cancelled at once; a leased task is asked to stop, and keeps its capacity until its
 //! end is reported, whatever that end is.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use proto::{
     ErrorReason,
@@ -9,11 +9,12 @@ use proto::{
     v1::{AttemptKey, Cause},
 };
 
-use super::Transition;
+use super::{Transition, dependencies::jobs_waiting_for};
 use crate::{
-    Event, Note, Outcome, Rejection, State,
-    job::{EndedAttempt, Job, Kill, Phase, Span, TaskPhase},
+    Code, Event, Note, Outcome, Rejection, State,
+    job::{EndedAttempt, Job, Kill, Lease, Phase, Span, TaskPhase},
     limits,
+    state::indexes::Indexes,
 };
 
 /// The result of stopping tasks, by a cancel or by the limit of failures.
@@ -21,49 +22,64 @@ use crate::{
 pub(super) struct Stopped {
     /// Tasks cancelled, or asked to stop.
     pub count: u32,
+    /// Tasks that were left alone, because only their outputs remain to be published.
     pub publishing: u32,
+    /// Tasks that had been asked to stop already.
     pub asked_before: u32,
+}
+
+/// What a stop does with the tasks that workers have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LeasedTasks {
+    Stop,
+    Spare,
 }
 
 impl State {
     pub(crate) fn admit_cancel(&self, cancel: &CancelTasks) -> Result<(), Rejection> {
-        if cancel.max_grace_ms > Some(limits::LONGEST_MAX_GRACE_MS) {
-            return Err(Rejection::invalid(
-                "grace",
-                "the time must be between 0 and an hour",
-            ));
+        if let Some(max_grace_ms) = cancel.max_grace_ms
+            && max_grace_ms > limits::LONGEST_MAX_GRACE_MS
+        {
+            let message = "the time must be between 0 and an hour";
+            return Err(Rejection::invalid("grace", message));
         }
+
         if cancel.only_unstarted && (cancel.cascade || cancel.max_grace_ms.is_some()) {
             let message =
                 "a cancel that spares running tasks has neither a grace time nor a cascade";
             return Err(Rejection::invalid("only_unstarted", message));
         }
+
         match self.jobs.get(cancel.job_id) {
-            Some(job) => admit_selection(job, &cancel.tasks)
-                .and_then(|()| job.admit_all_nodes(&cancel.tasks, "cancel")),
+            Some(job) => {
+                admit_selection(job, &cancel.tasks)?;
+                job.admit_all_nodes(&cancel.tasks, "cancel")
+            }
+            // A job in the history has ended, so the cancel will change nothing.
             None if self.jobs.gone(cancel.job_id).is_some() => Ok(()),
             None => Err(Rejection::job_not_found("job_id", cancel.job_id)),
         }
     }
 }
 
-/// Refuses tasks that the job doesn't have.
+/// Refuses an empty range, and tasks that the job doesn't have.
 pub(super) fn admit_selection(job: &Job, selection: &[OrdinalRange]) -> Result<(), Rejection> {
     let count = u64::from(job.tasks.count());
-    let outside = |run: &&OrdinalRange| run.count == 0 || run.end() > count;
-    match selection.iter().find(outside) {
-        None => Ok(()),
-        Some(run) => {
-            let position = u64::from(run.first).max(count);
+
+    for range in selection {
+        if range.count == 0 || range.end() > count {
+            let position = u64::from(range.first).max(count);
             let message = format!("the job has {count} tasks, none at position {position}");
-            Err(Rejection::new(
-                crate::Code::NotFound,
+            return Err(Rejection::new(
+                Code::NotFound,
                 ErrorReason::TaskNotFound,
                 "ranges",
                 message,
-            ))
+            ));
         }
     }
+
+    Ok(())
 }
 
 /// The selected tasks; all when nothing is selected.
@@ -89,128 +105,116 @@ pub(super) fn cut(text: &str, bytes: usize) -> &str {
 impl Transition<'_> {
     pub fn cancel(&mut self, cancel: &CancelTasks) -> Outcome {
         let id = cancel.job_id;
-        let open = self.state.jobs.get(id).filter(|job| !job.ended());
-        let (stopped, note) = match open.map(|job| selected(job, &cancel.tasks)) {
-            None => (Stopped::default(), Note::JobEnded),
-            Some(spans) => {
-                let mut stopped = if cancel.only_unstarted {
-                    self.stop_spans(id, &spans, true)
-                } else {
-                    self.stop(id, &spans)
-                };
-                self.limit_grace(id, cancel);
-                if cancel.max_grace_ms.is_some() {
-                    stopped.count += std::mem::take(&mut stopped.asked_before);
-                }
-                let whole = cancel.tasks.is_empty();
-                if cancel.cascade && whole {
-                    self.cancel_dependents(id, cancel);
-                }
-                if whole && stopped.count > 0 && !cancel.reason.is_empty() {
-                    let reason: Arc<str> = cut(&cancel.reason, limits::REASON_BYTES).into();
-                    self.state
-                        .jobs
-                        .get_mut(id)
-                        .expect("it was looked up")
-                        .extra_mut()
-                        .reason = Some(reason);
-                }
-                let note = match &stopped {
-                    Stopped {
-                        publishing: 1.., ..
-                    } => Note::Publishing,
-                    Stopped { count: 1.., .. } => Note::None,
-                    Stopped {
-                        asked_before: 1.., ..
-                    } => Note::AskedBefore,
-                    Stopped { .. } if cancel.only_unstarted => Note::None,
-                    Stopped { .. } => Note::TasksEnded,
-                };
-                (stopped, note)
-            }
+        let Some(job) = self.state.jobs.get(id).filter(|job| !job.ended()) else {
+            return Outcome::Cancelled {
+                job: id,
+                count: 0,
+                note: Note::JobEnded,
+            };
         };
+
+        let spans = selected(job, &cancel.tasks);
+        let mut stopped = if cancel.only_unstarted {
+            self.stop_spans(id, &spans, LeasedTasks::Spare)
+        } else {
+            self.stop(id, &spans)
+        };
+
+        self.limit_grace(id, cancel);
+        if cancel.max_grace_ms.is_some() {
+            // The limit also applies to the tasks that were stopping already, so they count as stopped.
+            stopped.count += stopped.asked_before;
+            stopped.asked_before = 0;
+        }
+
+        let is_whole_job = cancel.tasks.is_empty();
+        if is_whole_job && cancel.cascade {
+            self.cancel_dependents(id, cancel);
+        }
+        if is_whole_job && stopped.count > 0 && !cancel.reason.is_empty() {
+            self.set_cancel_reason(id, cut(&cancel.reason, limits::REASON_BYTES));
+        }
+
         Outcome::Cancelled {
             job: id,
             count: stopped.count,
-            note,
+            note: note_of(cancel, &stopped),
         }
     }
 
     /// Cancels all jobs that wait for this one, and those that wait for them.
     fn cancel_dependents(&mut self, id: u64, cancel: &CancelTasks) {
         let mut reached = BTreeSet::from([id]);
-        let mut next = vec![id];
-        while let Some(of) = next.pop() {
-            let waiting: Vec<u64> = self
-                .state
-                .indexes
-                .dependents
-                .range((of, 0)..=(of, u64::MAX))
-                .map(|(_, waiting)| *waiting)
-                .collect();
-            for waiting in waiting {
-                if !reached.insert(waiting) {
-                    continue;
+        let mut to_visit = vec![id];
+
+        while let Some(awaited) = to_visit.pop() {
+            let dependents: Vec<u64> =
+                jobs_waiting_for(&self.state.indexes.dependents, awaited).collect();
+            for dependent in dependents {
+                if reached.insert(dependent) {
+                    to_visit.push(dependent);
+                    self.cancel_dependent(dependent, id, cancel);
                 }
-                next.push(waiting);
-                let job = self.state.jobs.get(waiting).expect("what waits is a job");
-                let count = job.tasks.count();
-                if job.ended() {
-                    continue;
-                }
-                let reason: Arc<str> =
-                    format!("job {id}, for which it waited, was cancelled with all behind it")
-                        .into();
-                self.stop(waiting, &[Span::run(0, count)]);
-                self.limit_grace(waiting, cancel);
-                self.state
-                    .jobs
-                    .get_mut(waiting)
-                    .expect("it was found")
-                    .extra_mut()
-                    .reason = Some(reason);
             }
         }
     }
 
-    /// Stops the tasks of a job that lie in these spans.
-    pub(super) fn stop(&mut self, id: u64, spans: &[Span]) -> Stopped {
-        if let Some(count) = self.stop_gang(id, Cause::Cancelled) {
-            return Stopped {
-                count,
-                publishing: 0,
-                asked_before: u32::from(count == 0),
-            };
+    /// Cancels a job, unless it has ended, because it waits directly or indirectly for the job `cancelled`.
+    fn cancel_dependent(&mut self, id: u64, cancelled: u64, cancel: &CancelTasks) {
+        let job = self.state.jobs.get(id).expect("what waits is a job");
+        if job.ended() {
+            return;
         }
-        self.stop_spans(id, spans, false)
+
+        let all_tasks = Span::run(0, job.tasks.count());
+        self.stop(id, &[all_tasks]);
+        self.limit_grace(id, cancel);
+
+        let reason =
+            format!("job {cancelled}, for which it waited, was cancelled with all behind it");
+        self.set_cancel_reason(id, &reason);
     }
 
-    fn stop_spans(&mut self, id: u64, spans: &[Span], spares_leased: bool) -> Stopped {
+    fn set_cancel_reason(&mut self, id: u64, reason: &str) {
+        let job = self.state.jobs.get_mut(id).expect("it was looked up");
+        job.extra_mut().reason = Some(reason.into());
+    }
+
+    /// Stops the tasks of a job that lie in these spans. The nodes of a multi-node job's attempt all stop together.
+    pub(super) fn stop(&mut self, id: u64, spans: &[Span]) -> Stopped {
+        match self.stop_gang(id, Cause::Cancelled) {
+            Some(0) => Stopped {
+                asked_before: 1,
+                ..Stopped::default()
+            },
+            Some(nodes) => Stopped {
+                count: nodes,
+                ..Stopped::default()
+            },
+            None => self.stop_spans(id, spans, LeasedTasks::Stop),
+        }
+    }
+
+    fn stop_spans(&mut self, id: u64, spans: &[Span], leased: LeasedTasks) -> Stopped {
         let mut stopped = Stopped::default();
+
         for span in spans {
             let before = self.state.before_ends(id);
-            self.stop_records(id, span, spares_leased, &mut stopped);
-            let wall_ms = self.state.wall_ms;
+            self.stop_records(id, span, leased, &mut stopped);
+
             let job = self.state.jobs.get_mut(id).expect("it was looked up");
-            let moved = job
-                .tasks
-                .shift_span(span, TaskPhase::Pending, TaskPhase::Cancelled);
-            job.counts.pending -= moved;
-            let blocked = job
-                .tasks
-                .shift_span(span, TaskPhase::Blocked, TaskPhase::Cancelled);
-            job.counts.blocked -= blocked;
-            job.counts.cancelled += moved + blocked;
-            stopped.count += moved + blocked;
-            job.extra_mut().stopped_ms = Some(wall_ms);
+            stopped.count += end_waiting_tasks(job, span, TaskPhase::Cancelled);
+            job.extra_mut().stopped_ms = Some(self.state.wall_ms);
+
             self.state.post_ends_since(before, *span);
             self.touch_range(id, span.first, span.end - span.first);
         }
+
         stopped
     }
 
     /// Stops the tasks of a span that have records. Requeued tasks in `TaskPhase::Pending` are left for the caller to move.
-    fn stop_records(&mut self, id: u64, span: &Span, spares_leased: bool, stopped: &mut Stopped) {
+    fn stop_records(&mut self, id: u64, span: &Span, leased: LeasedTasks, stopped: &mut Stopped) {
         let State {
             jobs,
             indexes,
@@ -219,61 +223,113 @@ impl Transition<'_> {
             ..
         } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was looked up");
-        let within = job
+        let kill = Kill {
+            index: *index,
+            cause: Cause::Cancelled,
+        };
+        let ordinals: Vec<u32> = job
             .records
             .range(span.first..span.end)
-            .map(|(ordinal, _)| *ordinal);
-        let ordinals: Vec<u32> = within.filter(|ordinal| span.has(*ordinal)).collect();
+            .map(|(ordinal, _)| *ordinal)
+            .filter(|ordinal| span.has(*ordinal))
+            .collect();
+
         for ordinal in ordinals {
             let record = job.records.get_mut(&ordinal).expect("it was listed");
-            let attempt = record.attempt;
+            let key = AttemptKey {
+                job_id: id,
+                ordinal,
+                attempt: record.attempt,
+            };
+
             match &mut record.phase {
-                Phase::Leased(_) | Phase::Ended(_) if spares_leased => {}
+                Phase::Leased(_) | Phase::Ended(_) if leased == LeasedTasks::Spare => {}
                 Phase::Leased(lease) if lease.is_stopped_for_good() => stopped.asked_before += 1,
                 Phase::Leased(lease) => {
-                    lease.kill = Some(Kill {
-                        index: *index,
-                        cause: Cause::Cancelled,
-                    });
-                    let key = AttemptKey {
-                        job_id: id,
-                        ordinal,
-                        attempt,
-                    };
-                    self.events.push(Event::KillAsked {
-                        session: lease.session,
-                        key,
-                        cause: Cause::Cancelled,
-                    });
+                    self.events.push(ask_to_kill(lease, key, kill));
                     stopped.count += 1;
                 }
                 Phase::Publishing(_) => stopped.publishing += 1,
                 Phase::Ended(_) => unreachable!("the nodes of an attempt are stopped together"),
                 Phase::Backoff { until_ms } => {
                     indexes.timers.remove(&(*until_ms, id, ordinal));
-                    job.records.remove(&ordinal);
-                    job.tasks.set(ordinal, TaskPhase::Cancelled);
-                    job.counts.backoff -= 1;
-                    job.counts.cancelled += 1;
+                    cancel_backoff(job, ordinal);
                     stopped.count += 1;
                 }
                 Phase::Pending => {
-                    let memory_mib = record.memory_mib;
-                    if memory_mib > 0 {
-                        indexes.set_grown(id, job, ordinal, memory_mib, false);
-                        job.tasks.set(ordinal, TaskPhase::Cancelled);
-                        job.counts.grown -= 1;
-                        job.counts.cancelled += 1;
+                    let grown_mib = record.memory_mib;
+                    if grown_mib > 0 {
+                        cancel_grown(job, indexes, key, grown_mib);
                         stopped.count += 1;
                     }
-                    job.records.remove(&ordinal);
-                    // The task's last attempt was returned unstarted; the fact keeps a retry from reusing its number.
-                    if attempt > job.tasks.newest_attempt(ordinal) {
-                        job.record_fact(ordinal, given_back(attempt, *wall_ms));
-                    }
+                    drop_requeued_record(job, key, *wall_ms);
                 }
             }
         }
+    }
+}
+
+/// The reason why a cancel has stopped no task, or not all.
+fn note_of(cancel: &CancelTasks, stopped: &Stopped) -> Note {
+    if stopped.publishing > 0 {
+        Note::Publishing
+    } else if stopped.count > 0 {
+        Note::None
+    } else if stopped.asked_before > 0 {
+        Note::AskedBefore
+    } else if cancel.only_unstarted {
+        Note::None
+    } else {
+        Note::TasksEnded
+    }
+}
+
+/// Moves the pending and the blocked tasks of a span to the phase `end`, and returns their number.
+pub(super) fn end_waiting_tasks(job: &mut Job, span: &Span, end: TaskPhase) -> u32 {
+    let pending = job.tasks.shift_span(span, TaskPhase::Pending, end);
+    let blocked = job.tasks.shift_span(span, TaskPhase::Blocked, end);
+
+    job.counts.pending -= pending;
+    job.counts.blocked -= blocked;
+    *job.counts.ended_mut(end) += pending + blocked;
+
+    pending + blocked
+}
+
+/// Records a request to stop in a lease, and returns the event that tells the lease's worker.
+pub(super) fn ask_to_kill(lease: &mut Lease, key: AttemptKey, kill: Kill) -> Event {
+    lease.kill = Some(kill);
+
+    Event::KillAsked {
+        session: lease.session,
+        key,
+        cause: kill.cause,
+    }
+}
+
+/// Cancels a task that is in a back-off. The caller removes its timer.
+fn cancel_backoff(job: &mut Job, ordinal: u32) {
+    job.records.remove(&ordinal);
+    job.tasks.set(ordinal, TaskPhase::Cancelled);
+    job.counts.backoff -= 1;
+    job.counts.cancelled += 1;
+}
+
+/// Cancels a task that is queued again with more memory. The caller removes its record.
+fn cancel_grown(job: &mut Job, indexes: &mut Indexes, key: AttemptKey, memory_mib: u64) {
+    indexes.set_grown(key.job_id, job, key.ordinal, memory_mib, false);
+    job.tasks.set(key.ordinal, TaskPhase::Cancelled);
+    job.counts.grown -= 1;
+    job.counts.cancelled += 1;
+}
+
+/// Removes the record of a requeued task whose last attempt is `key`.
+fn drop_requeued_record(job: &mut Job, key: AttemptKey, wall_ms: i64) {
+    job.records.remove(&key.ordinal);
+
+    // An attempt that was returned unstarted has no fact yet. Without one, a retry would reuse its number.
+    if key.attempt > job.tasks.newest_attempt(key.ordinal) {
+        job.record_fact(key.ordinal, given_back(key.attempt, wall_ms));
     }
 }
 

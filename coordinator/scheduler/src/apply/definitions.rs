@@ -6,25 +6,21 @@ use proto::{
     internal::{DeregisterDefinition, RegisterDefinition, ShareDefinition},
 };
 
-use super::Transition;
+use super::{Transition, owner_of};
 use crate::{
     Code, Outcome, Rejection, State, limits,
     submission::definitions::{Definition, DefinitionKey, holdings_of, id_of, key_of},
 };
 
+/// The AWS Batch API has signed 32-bit revisions.
+const MAX_REVISION: u32 = i32::MAX.unsigned_abs();
+
 impl State {
     pub(crate) fn admit_register(&self, register: &RegisterDefinition) -> Result<(), Rejection> {
-        let owner = owner_of(register);
+        let owner = owner_of(&register.request);
         let name = &register.name;
-        let most = limits::DEFINITION_NAME_BYTES;
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
-        if !(1..=most).contains(&name.len()) || !name.bytes().all(is_allowed) {
-            return Err(Rejection::invalid(
-                "name",
-                format!("invalid job definition name `{name:.40}`"),
-            )
-            .hint(format!("use 1 to {most} letters, digits, `_` and `-`")));
-        }
+
+        admit_definition_name(name)?;
         Rejection::at_most(
             "owner",
             owner.len(),
@@ -37,92 +33,98 @@ impl State {
             limits::DEFINITION_BYTES,
             "the definition has {} bytes",
         )?;
-        // The AWS Batch API has signed 32-bit revisions.
+
         let revision = self.definitions.highest(owner, name) + 1;
         Rejection::at_most(
             "name",
             revision,
-            i32::MAX.unsigned_abs(),
+            MAX_REVISION,
             "this name would have {} revisions",
         )?;
+
         self.admit_share(owner, holdings_of(&register.body))
     }
 
     pub(crate) fn admit_deregister(&self, asked: &DeregisterDefinition) -> Result<(), Rejection> {
-        let DeregisterDefinition {
-            owner,
-            name,
-            revision,
-            by_operator,
-            ..
-        } = asked;
-        let found = self.definitions.stored.get(&key_of(owner, name, *revision));
-        if found
-            .ok_or_else(|| not_found(owner, "job definition", name, *revision))?
-            .shared
-            && !by_operator
-        {
+        let name = &asked.name;
+        let revision = asked.revision;
+        let key = key_of(&asked.owner, name, revision);
+        let Some(definition) = self.definitions.stored.get(&key) else {
+            return Err(not_found(&asked.owner, "job definition", name, revision));
+        };
+
+        if definition.shared && !asked.by_operator {
             let message = format!(
                 "job definition `{name}:{revision}` is shared, so other owners may depend on it"
             );
+            let hint = "ask an operator to deregister it or to make it private";
             return Err(Rejection::new(
                 Code::PermissionDenied,
                 ErrorReason::DefinitionShared,
                 "name",
                 message,
             )
-            .hint("ask an operator to deregister it or to make it private"));
+            .hint(hint));
         }
+
         Ok(())
     }
 
     pub(crate) fn admit_sharing(&self, share: &ShareDefinition) -> Result<(), Rejection> {
-        let ShareDefinition {
-            owner,
-            name,
-            revision,
-            shared,
-            ..
-        } = share;
+        let ShareDefinition { owner, name, .. } = share;
         if self.revisions_to_share(share).next().is_none() {
-            return Err(not_found(owner, "active job definition", name, *revision));
+            let kind = "active job definition";
+            return Err(not_found(owner, kind, name, share.revision));
         }
-        match self.definitions.shared_by(name) {
-            Some(other) if *shared && other != owner => {
-                let message = format!("the job definition `{name}` of `{other}` is already shared");
-                Err(Rejection::conflict(ErrorReason::DefinitionShared, message)
-                    .hint("make that one private first"))
-            }
-            _ => Ok(()),
+
+        if share.shared
+            && let Some(other) = self.definitions.shared_by(name)
+            && other != owner
+        {
+            let message = format!("the job definition `{name}` of `{other}` is already shared");
+            let hint = "make that one private first";
+            return Err(Rejection::conflict(ErrorReason::DefinitionShared, message).hint(hint));
         }
+
+        Ok(())
     }
 
-    /// The active revisions that a command selects, newest first.
+    /// The active revisions that a command selects, newest first. A command with the revision 0 shares the newest
+    /// one, or makes all of them private.
     fn revisions_to_share<'s>(
         &'s self,
         share: &'s ShareDefinition,
     ) -> impl Iterator<Item = (&'s DefinitionKey, &'s Definition)> {
-        let key = |revision| key_of(&share.owner, &share.name, revision);
-        let newest = if share.revision == 0 {
+        let highest = if share.revision == 0 {
             u32::MAX
         } else {
             share.revision
         };
-        let selected = self
-            .definitions
+        let newest_key = key_of(&share.owner, &share.name, highest);
+        let oldest_key = key_of(&share.owner, &share.name, share.revision);
+        let most = if share.shared { 1 } else { usize::MAX };
+
+        self.definitions
             .stored
-            .range(key(newest)..=key(share.revision));
-        selected
+            .range(newest_key..=oldest_key)
             .filter(|(_, definition)| definition.is_active())
-            .take(if share.shared { 1 } else { usize::MAX })
+            .take(most)
     }
 }
 
-fn owner_of(register: &RegisterDefinition) -> &str {
-    register
-        .request
-        .as_ref()
-        .map_or("", |request| &request.owner)
+fn admit_definition_name(name: &str) -> Result<(), Rejection> {
+    let most = limits::DEFINITION_NAME_BYTES;
+    let has_valid_length = (1..=most).contains(&name.len());
+    let has_valid_characters = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
+    if has_valid_length && has_valid_characters {
+        return Ok(());
+    }
+
+    let message = format!("invalid job definition name `{name:.40}`");
+    let hint = format!("use 1 to {most} letters, digits, `_` and `-`");
+    Err(Rejection::invalid("name", message).hint(hint))
 }
 
 fn not_found(owner: &str, kind: &str, name: &str, revision: u32) -> Rejection {
@@ -143,51 +145,51 @@ fn not_found(owner: &str, kind: &str, name: &str, revision: u32) -> Rejection {
 
 impl Transition<'_> {
     pub fn register_definition(&mut self, register: &RegisterDefinition) -> Outcome {
-        let owner = owner_of(register);
-        let name = &register.name;
-        let highest = self.state.definitions.highest(owner, name) + 1;
-        // A slice would keep the whole entry in memory.
-        let body = Bytes::copy_from_slice(&register.body);
-        let key = key_of(owner, name, highest);
-        self.state.insert_definition(
-            key.clone(),
-            Definition {
-                body,
-                shared: false,
-                deregistered_index: None,
-                highest,
-            },
-        );
+        let owner = owner_of(&register.request);
+        let revision = self.state.definitions.highest(owner, &register.name) + 1;
+        let key = key_of(owner, &register.name, revision);
+
+        let definition = Definition {
+            // A slice would keep the whole entry in memory.
+            body: Bytes::copy_from_slice(&register.body),
+            shared: false,
+            deregistered_index: None,
+            highest: revision,
+        };
+        self.state.insert_definition(key.clone(), definition);
+
         Outcome::Definition(id_of(&key))
     }
 
     pub fn deregister_definition(&mut self, asked: &DeregisterDefinition) -> Outcome {
         let key = key_of(&asked.owner, &asked.name, asked.revision);
         let index = self.state.index;
+
         self.state.change_definition(&key, |definition| {
             definition.deregistered_index.get_or_insert(index);
             definition.shared = false;
         });
         self.state.evict_definitions();
+
         Outcome::Definition(id_of(&key))
     }
 
     pub fn share_definition(&mut self, share: &ShareDefinition) -> Outcome {
-        let newest = id_of(
-            self.state
-                .revisions_to_share(share)
-                .next()
-                .expect("it was looked up")
-                .0,
-        );
-        let changing = self
+        let newest = self.state.revisions_to_share(share).next();
+        let (newest_key, _) = newest.expect("it was looked up");
+        let outcome = Outcome::Definition(id_of(newest_key));
+
+        let changing: Vec<DefinitionKey> = self
             .state
             .revisions_to_share(share)
-            .filter(|(_, one)| one.shared != share.shared);
-        for key in changing.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            .filter(|(_, definition)| definition.shared != share.shared)
+            .map(|(key, _)| key.clone())
+            .collect();
+        for key in changing {
             self.state
                 .change_definition(&key, |definition| definition.shared = share.shared);
         }
-        Outcome::Definition(newest)
+
+        outcome
     }
 }

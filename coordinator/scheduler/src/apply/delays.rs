@@ -17,13 +17,11 @@ impl Job {
 
     /// The explanation of a start time that has not come.
     pub(crate) fn reason_of_delay(&self) -> Option<Reason> {
-        let detail = format!(
-            "it doesn't start before {}",
-            timestamp(self.not_before_ms()?)
-        );
+        let start_time = timestamp(self.not_before_ms()?);
+
         Some(Reason {
             reason: WaitReason::NotBefore.into(),
-            detail,
+            detail: format!("it doesn't start before {start_time}"),
             ..Reason::default()
         })
     }
@@ -32,33 +30,36 @@ impl Job {
 impl State {
     /// Whether `EndDelays` would release a job or reset a budget at this time, in milliseconds since the Unix epoch.
     pub fn is_due_by_clock(&self, wall_ms: i64) -> bool {
-        self.delays
-            .get_min()
-            .is_some_and(|(time_ms, _)| *time_ms <= wall_ms)
-            || self.outdated_budgets(wall_ms).next().is_some()
+        let earliest = self.delays.get_min();
+        let has_due_job = earliest.is_some_and(|(not_before_ms, _)| *not_before_ms <= wall_ms);
+
+        has_due_job || self.outdated_budgets(wall_ms).next().is_some()
     }
 }
 
 impl Transition<'_> {
+    /// Ends the wait of the jobs whose start time has come, and resets the budgets whose period is over.
     pub fn end_delays(&mut self, end: &EndDelays) -> Outcome {
-        let due = self
+        // Jobs beyond the bound stay due, and the leader proposes the next command at once.
+        let due: Vec<(i64, u64)> = self
             .state
             .delays
             .iter()
-            .take_while(|(time_ms, _)| *time_ms <= end.until_ms);
-        // Further jobs stay due, and the leader proposes the next command at once.
-        let due: Vec<(i64, u64)> = due.take(limits::DUE_IN_A_TICK as usize).copied().collect();
-        for &(time_ms, id) in &due {
-            self.state.delays.remove(&(time_ms, id));
-            self.state
-                .jobs
-                .get_mut(id)
-                .expect("a delay is of a job")
-                .extra_mut()
-                .not_before_ms = None;
+            .take_while(|(not_before_ms, _)| *not_before_ms <= end.until_ms)
+            .take(limits::DUE_IN_A_TICK as usize)
+            .copied()
+            .collect();
+
+        for &(not_before_ms, id) in &due {
+            self.state.delays.remove(&(not_before_ms, id));
+            let job = self.state.jobs.get_mut(id).expect("a delay is of a job");
+            job.extra_mut().not_before_ms = None;
+
             self.touch(id);
             self.weigh_dependencies(id);
         }
-        Outcome::Count(due.len() as u32 + self.reset_budgets(end.until_ms))
+
+        let reset_budgets = self.reset_budgets(end.until_ms);
+        Outcome::Count(due.len() as u32 + reset_budgets)
     }
 }

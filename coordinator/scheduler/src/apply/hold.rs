@@ -7,23 +7,22 @@ use crate::{Outcome, Rejection, State};
 
 impl State {
     pub(crate) fn admit_hold(&self, hold: &SetHold) -> Result<(), Rejection> {
-        if self.has_ended("job_id", hold.job_id)? {
+        let id = hold.job_id;
+        if self.has_ended("job_id", id)? {
             let verb = if hold.hold { "held" } else { "released" };
-            return Err(Rejection::conflict(
-                ErrorReason::JobEnded,
-                format!("job {} has ended and can't be {verb}", hold.job_id),
-            ));
+            let message = format!("job {id} has ended and can't be {verb}");
+            return Err(Rejection::conflict(ErrorReason::JobEnded, message));
         }
-        let only_by_cost = self
-            .jobs
-            .get(hold.job_id)
-            .filter(|job| !hold.hold && !job.held);
-        match only_by_cost.and_then(|job| self.reason_of_max_cost(hold.job_id, job)) {
-            Some(reason) => Err(
-                Rejection::conflict(ErrorReason::MaxCostReached, reason.detail).hint(reason.advice),
-            ),
-            None => Ok(()),
+
+        // A release would do nothing for a job that only its cost limit holds.
+        let job = self.jobs.get(id).expect("it has not ended");
+        let releases_nothing = !hold.hold && !job.held;
+        if releases_nothing && let Some(reason) = self.reason_of_max_cost(id, job) {
+            let rejection = Rejection::conflict(ErrorReason::MaxCostReached, reason.detail);
+            return Err(rejection.hint(reason.advice));
         }
+
+        Ok(())
     }
 
     /// Whether a job has ended, including a job that has moved to the history.

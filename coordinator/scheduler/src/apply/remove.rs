@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::{ErrorReason, internal::RemoveJob};
 
-use super::Transition;
+use super::{Transition, dependencies::jobs_waiting_for};
 use crate::{Outcome, Rejection, State, retention::history::Cut};
 
 impl State {
@@ -30,77 +30,66 @@ impl State {
     pub(crate) fn admit_remove(&self, remove: &RemoveJob) -> Result<(), Rejection> {
         let id = remove.job_id;
         if !self.has_ended("job_id", id)? {
-            return Err(Rejection::conflict(
-                ErrorReason::JobNotEnded,
-                format!("job {id} has not ended and can't be removed"),
-            )
-            .hint(format!(
-                "wait for it, or end it with `millgrid cancel {id}`"
-            )));
+            let message = format!("job {id} has not ended and can't be removed");
+            let hint = format!("wait for it, or end it with `millgrid cancel {id}`");
+            return Err(Rejection::conflict(ErrorReason::JobNotEnded, message).hint(hint));
         }
-        let edges = (id, 0)..=(id, u64::MAX);
+
         // A retry of such a job would take the missing tasks for succeeded ones.
-        if let Some((_, other)) = self.indexes.twins.range(edges.clone()).next() {
-            return Err(Rejection::conflict(
-                ErrorReason::JobNeeded,
-                format!("job {other} depends on job {id} task by task"),
-            )
-            .hint(format!(
-                "remove both with `millgrid job rm {id} {other}`, once they have ended"
-            )));
+        if let Some(other) = jobs_waiting_for(&self.indexes.twins, id).next() {
+            let message = format!("job {other} depends on job {id} task by task");
+            let hint =
+                format!("remove both with `millgrid job rm {id} {other}`, once they have ended");
+            return Err(Rejection::conflict(ErrorReason::JobNeeded, message).hint(hint));
         }
+
         // A dependent may still have to stage this job's outputs.
-        match self.indexes.open_dependents.range(edges).next_back() {
-            None => self.admit_reported(id),
-            Some((_, other)) => Err(Rejection::conflict(
-                ErrorReason::JobNeeded,
-                format!("job {other} depends on job {id} and has not ended"),
-            )
-            .hint(format!(
-                "wait for it, or end it with `millgrid cancel {other}`"
-            ))),
+        if let Some(other) = jobs_waiting_for(&self.indexes.open_dependents, id).next_back() {
+            let message = format!("job {other} depends on job {id} and has not ended");
+            let hint = format!("wait for it, or end it with `millgrid cancel {other}`");
+            return Err(Rejection::conflict(ErrorReason::JobNeeded, message).hint(hint));
         }
+
+        self.admit_reported(id)
     }
 
-    /// An outbox holds only a job's id, so a removal would lose its row or its message.
+    /// Refuses to remove a job whose accounting row or webhook is still to be sent. An outbox holds only a job's id, so
+    /// a removal would lose the row or the message.
     fn admit_reported(&self, id: u64) -> Result<(), Rejection> {
-        let (until, hint) = if self.awaits_accounting(id) {
-            (
-                "it is in the accounting database",
-                "try again later; `millgrid cluster status` shows the state of accounting",
-            )
-        } else if self.awaits_webhook(id) {
-            ("its webhook has been called", "try again in a minute")
-        } else {
-            return Ok(());
-        };
-        Err(Rejection::conflict(
-            ErrorReason::JobNotReported,
-            format!("job {id} can't be removed until {until}"),
-        )
-        .hint(hint))
+        if self.awaits_accounting(id) {
+            let message =
+                format!("job {id} can't be removed until it is in the accounting database");
+            let hint = "try again later; `millgrid cluster status` shows the state of accounting";
+            return Err(Rejection::conflict(ErrorReason::JobNotReported, message).hint(hint));
+        }
+
+        if self.awaits_webhook(id) {
+            let message = format!("job {id} can't be removed until its webhook has been called");
+            let hint = "try again in a minute";
+            return Err(Rejection::conflict(ErrorReason::JobNotReported, message).hint(hint));
+        }
+
+        Ok(())
     }
 }
 
 impl Transition<'_> {
     pub fn remove(&mut self, remove: &RemoveJob) -> Outcome {
         let id = remove.job_id;
-        let State {
-            rules,
-            jobs,
-            history,
-            ..
-        } = &mut *self.state;
-        match jobs.get(id) {
-            Some(job) => {
-                history.void(id, job);
-                history.set_free(*rules, id, job, false);
-                let settings = Arc::clone(&job.settings);
-                self.leave(id, Cut::NOWHERE);
-                self.state.indexes.drop_if_unused(settings);
-            }
-            None => jobs.remove_from_history(id),
-        }
+        let Some(job) = self.state.jobs.get(id) else {
+            self.state.jobs.remove_from_history(id);
+            return Outcome::Job(id);
+        };
+
+        self.state.history.void(id, job);
+        self.state
+            .history
+            .set_free(self.state.rules, id, job, false);
+
+        let settings = Arc::clone(&job.settings);
+        self.leave(id, Cut::NOWHERE);
+        self.state.indexes.drop_if_unused(settings);
+
         Outcome::Job(id)
     }
 }
