@@ -11,200 +11,181 @@ use proto::{
     v1::{RoleBinding, SecretGrant, UserRole},
 };
 
-use super::Transition;
+use super::{Transition, owner_of, queues::queue_not_found};
 use crate::{
     Code, Feature, Outcome, Rejection, State, limits,
     sharing::access::{Revocation, TOKEN, Token, token_id},
 };
 
+/// The length of the hash of a token's secret.
+const SECRET_HASH_BYTES: usize = 32;
+/// The `until_ms` of a revocation that never expires.
+const FOREVER: u64 = 0;
+
 impl State {
     pub(crate) fn admit_create_token(&self, create: &CreateToken) -> Result<(), Rejection> {
-        if create.secret_hash.len() != 32 {
-            return Err(Rejection::invalid(
-                "secret_hash",
-                "the hash of the secret doesn't have 32 bytes",
-            ));
+        if create.secret_hash.len() != SECRET_HASH_BYTES {
+            let message = "the hash of the secret doesn't have 32 bytes";
+            return Err(Rejection::invalid("secret_hash", message));
         }
-        for (field, text) in [
-            ("description", &create.description),
-            ("pool", &create.pool),
-            ("queue", &create.queue),
-        ] {
-            check_text(field, text)?;
-        }
-        match (create.pool.is_empty(), create.role()) {
-            (false, UserRole::Unspecified) if create.queue.is_empty() => {}
-            (false, UserRole::Unspecified) if self.has(Feature::QueueWorkers) => {
-                check_queue(self, &create.queue)?
-            }
-            (true, role) => check_role(self, role, &create.queue)?,
-            (false, _) => {
-                return Err(Rejection::invalid(
-                    "role",
-                    "a token has either a pool (for workers) or a role (for users)",
-                )
-                .hint("set only one of them"));
-            }
-        }
-        if create.pool.is_empty() && !create.labels.is_empty() {
-            return Err(Rejection::invalid("labels", "only workers have labels")
-                .hint("pass `--role worker`"));
-        }
-        proto::labels::check_certified(&create.labels)
-            .map_err(|problem| Rejection::invalid("labels", problem).hint("change `--label`"))?;
+
+        check_text("description", &create.description)?;
+        check_text("pool", &create.pool)?;
+        check_text("queue", &create.queue)?;
+        self.admit_token_holder(create)?;
+        admit_token_labels(create)?;
+
         if !(1..=limits::LONGEST_TOKEN_MS).contains(&create.lifetime_ms) {
-            return Err(Rejection::invalid(
-                "lifetime",
-                "a token's lifetime must be between 1 ms and 365 days",
-            ));
+            let message = "a token's lifetime must be between 1 ms and 365 days";
+            return Err(Rejection::invalid("lifetime", message));
         }
-        if self
-            .access
-            .tokens
-            .contains_key(token_id(&create.secret_hash).as_str())
-        {
-            let message = "there is a token with this secret already";
-            return Err(Rejection::new(
-                Code::AlreadyExists,
-                ErrorReason::TokenExists,
-                "secret_hash",
-                message,
-            )
-            .hint("generate another secret"));
+
+        let id = token_id(&create.secret_hash);
+        if self.access.tokens.contains_key(id.as_str()) {
+            return Err(secret_in_use("there is a token with this secret already"));
         }
+
         self.admit_token_name(create)?;
-        let living = self
-            .access
-            .tokens
-            .values()
-            .filter(|token| token.until_ms > self.time_ms)
-            .count();
-        if living >= limits::TOKENS {
-            let message = format!("there are {living} tokens, which is the limit");
-            return Err(
-                Rejection::exhausted(ErrorReason::TooManyTokens, "", message)
-                    .hint("revoke unused tokens; list them with `millgrid token ls`"),
-            );
+        self.admit_token_count()
+    }
+
+    /// Refuses a token unless it is either for users, with a role, or for the workers of a pool.
+    fn admit_token_holder(&self, create: &CreateToken) -> Result<(), Rejection> {
+        if create.pool.is_empty() {
+            return check_role(self, create.role(), &create.queue);
         }
-        Ok(())
+
+        let has_role = create.role() != UserRole::Unspecified;
+        // Under rules without workers of one queue, only a role can be limited to a queue.
+        let has_queue_of_role = !create.queue.is_empty() && !self.has(Feature::QueueWorkers);
+        if has_role || has_queue_of_role {
+            let message = "a token has either a pool (for workers) or a role (for users)";
+            return Err(Rejection::invalid("role", message).hint("set only one of them"));
+        }
+
+        check_queue(self, &create.queue)
+    }
+
+    /// Refuses another token when the unexpired ones have reached the limit.
+    fn admit_token_count(&self) -> Result<(), Rejection> {
+        let tokens = self.access.tokens.values();
+        let unexpired = tokens.filter(|token| token.until_ms > self.time_ms).count();
+        if unexpired < limits::TOKENS {
+            return Ok(());
+        }
+
+        let message = format!("there are {unexpired} tokens, which is the limit");
+        let hint = "revoke unused tokens; list them with `millgrid token ls`";
+        Err(Rejection::exhausted(ErrorReason::TooManyTokens, "", message).hint(hint))
     }
 
     pub(crate) fn admit_revoke_token(&self, revoke: &RevokeToken) -> Result<(), Rejection> {
         if self.access.tokens.contains_key(revoke.id.as_str()) {
             return Ok(());
         }
-        let message = format!(
-            "there is no token `{}`",
-            revoke.id.chars().take(40).collect::<String>()
-        );
-        Err(Rejection::new(Code::NotFound, ErrorReason::TokenNotFound, "id", message).hint(
-            "list them with `millgrid token ls`; revoke an identity or an expired token with `millgrid cluster revoke \
-             token:NAME_OR_ID`",
-        ))
+
+        let message = format!("there is no token `{:.40}`", revoke.id);
+        let hint = "list them with `millgrid token ls`; revoke an identity or an expired token with \
+                    `millgrid cluster revoke token:NAME_OR_ID`";
+        Err(Rejection::new(Code::NotFound, ErrorReason::TokenNotFound, "id", message).hint(hint))
     }
 
     /// Refuses a secret that belongs to no usable token. The rejection doesn't say which check failed, because that
     /// would only help an attacker.
     pub(crate) fn admit_use_token(&self, asked: &UseToken) -> Result<(), Rejection> {
-        let token = self
-            .access
-            .tokens
-            .get(token_id(&asked.secret_hash).as_str());
-        let good = token.is_some_and(|token| {
-            token.secret_hash[..] == asked.secret_hash[..]
-                && token.until_ms > self.time_ms
-                && token.uses_left != Some(0)
-                && !self.is_name_revoked(&token.name)
-        });
-        if good {
+        let id = token_id(&asked.secret_hash);
+        if let Some(token) = self.access.tokens.get(id.as_str())
+            && token.secret_hash[..] == asked.secret_hash[..]
+            && token.until_ms > self.time_ms
+            && token.uses_left != Some(0)
+            && !self.is_name_revoked(&token.name)
+        {
             return Ok(());
         }
+
         let message = "this token is invalid: it has expired, is used up, or was revoked";
+        let hint = "ask an admin for another: `millgrid token create`";
         Err(Rejection::new(
             Code::PermissionDenied,
             ErrorReason::TokenInvalid,
             "token",
             message,
         )
-        .hint("ask an admin for another: `millgrid token create`"))
+        .hint(hint))
     }
 
     pub(crate) fn admit_set_role(&self, set: &SetRole) -> Result<(), Rejection> {
-        let RoleBinding { subject, queue, .. } =
-            set.binding.as_ref().ok_or_else(|| no_name("subject"))?;
-        let role = set
-            .binding
-            .as_ref()
-            .map(RoleBinding::role)
-            .unwrap_or_default();
-        check_text("subject", subject)?;
-        if subject.is_empty() || subject == "group:" {
+        let Some(binding) = &set.binding else {
+            return Err(no_name("subject"));
+        };
+        check_text("subject", &binding.subject)?;
+        if binding.subject.is_empty() || binding.subject == "group:" {
             return Err(no_name("subject"));
         }
+
         if set.revoked {
-            let bound = (subject.as_str().into(), queue.as_str().into(), role as i32);
-            if self.access.roles.contains(&bound) {
-                return Ok(());
-            }
-            let message = format!("`{subject}` has no such role{}", in_queue(queue));
-            return Err(
-                Rejection::new(Code::NotFound, ErrorReason::RoleNotFound, "role", message)
-                    .hint("list the granted roles with `millgrid role ls`"),
-            );
+            self.admit_role_removal(binding)
+        } else {
+            self.admit_role_grant(binding)
         }
-        check_role(self, role, queue)?;
-        if self.access.roles.len() >= limits::ROLES {
-            let message = format!(
-                "there are {} roles, which is the limit",
-                self.access.roles.len()
-            );
-            return Err(Rejection::exhausted(ErrorReason::TooManyRoles, "", message)
-                .hint("grant roles to groups instead of users"));
+    }
+
+    fn admit_role_removal(&self, binding: &RoleBinding) -> Result<(), Rejection> {
+        let RoleBinding { subject, queue, .. } = binding;
+        let key = (
+            subject.as_str().into(),
+            queue.as_str().into(),
+            binding.role() as i32,
+        );
+        if self.access.roles.contains(&key) {
+            return Ok(());
         }
+
+        let message = format!("`{subject}` has no such role{}", in_queue(queue));
+        let hint = "list the granted roles with `millgrid role ls`";
+        Err(Rejection::new(Code::NotFound, ErrorReason::RoleNotFound, "role", message).hint(hint))
+    }
+
+    fn admit_role_grant(&self, binding: &RoleBinding) -> Result<(), Rejection> {
+        check_role(self, binding.role(), &binding.queue)?;
+
+        let count = self.access.roles.len();
+        if count >= limits::ROLES {
+            let message = format!("there are {count} roles, which is the limit");
+            let hint = "grant roles to groups instead of users";
+            return Err(Rejection::exhausted(ErrorReason::TooManyRoles, "", message).hint(hint));
+        }
+
         Ok(())
     }
 
     pub(crate) fn admit_secret(&self, set: &SetSecret) -> Result<(), Rejection> {
-        let SecretGrant {
-            source,
-            owner,
-            queue,
-        } = set.grant.as_ref().ok_or_else(|| no_name("source"))?;
-        check_text("owner", owner)?;
-        check_text("queue", queue)?;
-        if Source::parse(source).is_none() {
-            return Err(Rejection::invalid("source", "invalid secret source")
-                .hint("write `ssm:/PATH` or `file:NAME`"));
-        }
-        if owner.is_empty() && queue.is_empty() {
-            return Err(
-                Rejection::invalid("owner", "the grant has neither an owner nor a queue")
-                    .hint("name an owner, a queue or both"),
-            );
-        }
+        let Some(grant) = &set.grant else {
+            return Err(no_name("source"));
+        };
+        admit_secret_grant(grant)?;
+
         let secrets = &self.access.secrets;
-        let is_granted = secrets.contains(&(
-            source.as_str().into(),
-            owner.as_str().into(),
-            queue.as_str().into(),
-        ));
+        let is_granted = secrets.contains(&secret_key(grant));
         if set.revoked && !is_granted {
-            let message = format!("`{source}` has no grant for this owner and queue");
+            let message = format!("`{}` has no grant for this owner and queue", grant.source);
+            let hint = "list the grants with `millgrid secret ls`";
             return Err(Rejection::new(
                 Code::NotFound,
                 ErrorReason::SecretNotFound,
                 "source",
                 message,
             )
-            .hint("list the grants with `millgrid secret ls`"));
+            .hint(hint));
         }
-        if !set.revoked && !is_granted && secrets.len() >= limits::SECRETS {
+
+        let adds_grant = !set.revoked && !is_granted;
+        if adds_grant && secrets.len() >= limits::SECRETS {
             let message = format!("{} secrets are granted, which is the limit", secrets.len());
-            return Err(
-                Rejection::exhausted(ErrorReason::TooManySecrets, "", message)
-                    .hint("grant them to queues"),
-            );
+            let hint = "grant them to queues";
+            return Err(Rejection::exhausted(ErrorReason::TooManySecrets, "", message).hint(hint));
         }
+
         Ok(())
     }
 
@@ -213,28 +194,80 @@ impl State {
         if set.subject.is_empty() {
             return Err(no_name("subject"));
         }
-        if set.lifted && !self.access.revocations.contains_key(set.subject.as_str()) {
+
+        let revocations = &self.access.revocations;
+        if set.lifted && !revocations.contains_key(set.subject.as_str()) {
             let message = format!("`{}` isn't revoked", set.subject);
+            let hint = "list the revocations with `millgrid cluster revoke`";
             return Err(Rejection::new(
                 Code::NotFound,
                 ErrorReason::RevocationNotFound,
                 "subject",
                 message,
             )
-            .hint("list the revocations with `millgrid cluster revoke`"));
+            .hint(hint));
         }
-        if !set.lifted && self.access.revocations.len() >= limits::REVOCATIONS {
-            let message = format!(
-                "there are {} revocations, which is the limit",
-                self.access.revocations.len()
-            );
+
+        let count = revocations.len();
+        if !set.lifted && count >= limits::REVOCATIONS {
+            let message = format!("there are {count} revocations, which is the limit");
+            let hint = "lift those of certificates that have expired";
             return Err(
-                Rejection::exhausted(ErrorReason::TooManyRevocations, "", message)
-                    .hint("lift those of certificates that have expired"),
+                Rejection::exhausted(ErrorReason::TooManyRevocations, "", message).hint(hint),
             );
         }
+
         Ok(())
     }
+}
+
+fn admit_token_labels(create: &CreateToken) -> Result<(), Rejection> {
+    if create.pool.is_empty() && !create.labels.is_empty() {
+        return Err(
+            Rejection::invalid("labels", "only workers have labels").hint("pass `--role worker`")
+        );
+    }
+
+    proto::labels::check_certified(&create.labels)
+        .map_err(|problem| Rejection::invalid("labels", problem).hint("change `--label`"))
+}
+
+/// Refuses a grant of a secret that is malformed, whatever the state.
+fn admit_secret_grant(grant: &SecretGrant) -> Result<(), Rejection> {
+    check_text("owner", &grant.owner)?;
+    check_text("queue", &grant.queue)?;
+
+    if Source::parse(&grant.source).is_none() {
+        let hint = "write `ssm:/PATH` or `file:NAME`";
+        return Err(Rejection::invalid("source", "invalid secret source").hint(hint));
+    }
+
+    if grant.owner.is_empty() && grant.queue.is_empty() {
+        let message = "the grant has neither an owner nor a queue";
+        return Err(Rejection::invalid("owner", message).hint("name an owner, a queue or both"));
+    }
+
+    Ok(())
+}
+
+/// The key of a grant in the table of secrets.
+fn secret_key(grant: &SecretGrant) -> (Arc<str>, Arc<str>, Arc<str>) {
+    (
+        grant.source.as_str().into(),
+        grant.owner.as_str().into(),
+        grant.queue.as_str().into(),
+    )
+}
+
+/// The rejection of a new token whose id, which follows from its secret, is taken.
+fn secret_in_use(message: impl Into<String>) -> Rejection {
+    Rejection::new(
+        Code::AlreadyExists,
+        ErrorReason::TokenExists,
+        "secret_hash",
+        message,
+    )
+    .hint("generate another secret")
 }
 
 fn no_name(field: &'static str) -> Rejection {
@@ -251,214 +284,237 @@ fn in_queue(queue: &str) -> String {
 }
 
 fn check_text(field: &'static str, text: &str) -> Result<(), Rejection> {
-    if text.len() <= limits::NAME_BYTES && !text.chars().any(char::is_control) {
+    let most = limits::NAME_BYTES;
+    if text.len() <= most && !text.chars().any(char::is_control) {
         return Ok(());
     }
-    Err(Rejection::invalid(
-        field,
-        format!(
-            "it has more than {} bytes, or control characters",
-            limits::NAME_BYTES
-        ),
-    ))
+
+    let message = format!("it has more than {most} bytes, or control characters");
+    Err(Rejection::invalid(field, message))
 }
 
+/// Refuses a missing role, an unknown queue, and an admin of a single queue.
 fn check_role(state: &State, role: UserRole, queue: &str) -> Result<(), Rejection> {
     if role == UserRole::Unspecified {
-        return Err(Rejection::invalid("role", "the role is missing")
-            .hint("use `viewer`, `submitter`, `operator` or `admin`"));
+        let hint = "use `viewer`, `submitter`, `operator` or `admin`";
+        return Err(Rejection::invalid("role", "the role is missing").hint(hint));
     }
+
     check_queue(state, queue)?;
     if role == UserRole::Admin && !queue.is_empty() {
-        return Err(
-            Rejection::invalid("queue", "the admin role can't be limited to a queue")
-                .hint("omit the queue, or grant `operator` for it"),
-        );
+        let message = "the admin role can't be limited to a queue";
+        let hint = "omit the queue, or grant `operator` for it";
+        return Err(Rejection::invalid("queue", message).hint(hint));
     }
+
     Ok(())
 }
 
 /// Refuses a queue that is named and doesn't exist.
 fn check_queue(state: &State, queue: &str) -> Result<(), Rejection> {
     if !queue.is_empty() && !state.queues.contains_key(queue) {
-        return Err(Rejection::new(
-            Code::NotFound,
-            ErrorReason::QueueNotFound,
-            "queue",
-            format!("there is no queue `{queue}`"),
-        )
-        .hint("list them with `millgrid queue ls`"));
+        return Err(queue_not_found("queue", queue));
     }
     Ok(())
 }
 
 impl Transition<'_> {
     pub fn create_token(&mut self, create: &CreateToken) -> Outcome {
-        let State {
-            access,
-            time_ms,
-            wall_ms,
-            ..
-        } = &mut *self.state;
-        let id = token_id(&create.secret_hash);
-        let gone: Vec<Arc<str>> = access
-            .tokens
-            .iter()
-            .filter(|(_, token)| token.until_ms <= *time_ms)
-            .map(|(id, _)| id.clone())
-            .collect();
-        for id in gone {
-            access.tokens.remove(&id);
-        }
+        self.forget_expired_tokens();
+
+        let secret_hash = create.secret_hash[..]
+            .try_into()
+            .expect("its length was looked at");
+        // The command's 0 means any number of uses.
+        let uses_left = (create.uses > 0).then_some(create.uses);
         let token = Token {
-            secret_hash: create.secret_hash[..]
-                .try_into()
-                .expect("its length was looked at"),
+            secret_hash,
             name: create.name.clone(),
             description: create.description.clone(),
             pool: create.pool.clone(),
             role: create.role(),
             queue: create.queue.clone(),
             labels: create.labels.clone(),
-            uses_left: (create.uses > 0).then_some(create.uses),
-            until_ms: *time_ms + create.lifetime_ms,
-            created_ms: *wall_ms,
-            expire_ms: *wall_ms + create.lifetime_ms as i64,
-            creator: create
-                .request
-                .as_ref()
-                .map(|request| request.owner.clone())
-                .unwrap_or_default(),
+            uses_left,
+            until_ms: self.state.time_ms + create.lifetime_ms,
+            created_ms: self.state.wall_ms,
+            expire_ms: self.state.wall_ms + create.lifetime_ms as i64,
+            creator: owner_of(&create.request).to_owned(),
         };
-        access.tokens.insert(id.as_str().into(), Arc::new(token));
+
+        let id = token_id(&create.secret_hash);
+        let tokens = &mut self.state.access.tokens;
+        tokens.insert(id.as_str().into(), Arc::new(token));
         Outcome::Token(id)
+    }
+
+    fn forget_expired_tokens(&mut self) {
+        let now_ms = self.state.time_ms;
+        let tokens = &mut self.state.access.tokens;
+        let expired: Vec<Arc<str>> = tokens
+            .iter()
+            .filter(|(_, token)| token.until_ms <= now_ms)
+            .map(|(id, _)| id.clone())
+            .collect();
+
+        for id in expired {
+            tokens.remove(&id);
+        }
     }
 
     /// Deletes a token, and revokes the certificates issued for it for as long as any of them can be valid, or
     /// any of its jobs is in the state.
     pub fn revoke_token(&mut self, revoke: &RevokeToken) -> Outcome {
         let token = self.state.access.tokens.remove(revoke.id.as_str());
-        let name = token.map(|token| token.name.clone()).unwrap_or_default();
-        let until_ms = self.state.time_ms + limits::LONGEST_CERTIFICATE_MS;
-        self.revoke(&format!("{TOKEN}{}", revoke.id), until_ms, name);
+
+        let revocation = Revocation {
+            created_ms: self.state.wall_ms,
+            until_ms: self.state.time_ms + limits::LONGEST_CERTIFICATE_MS,
+            token_name: token.map(|token| token.name.clone()).unwrap_or_default(),
+            ..Revocation::default()
+        };
+        self.add_revocation(&format!("{TOKEN}{}", revoke.id), revocation);
         self.pause_revoked_schedules();
+
         Outcome::Token(revoke.id.clone())
     }
 
     pub fn use_token(&mut self, asked: &UseToken) -> Outcome {
         let id = token_id(&asked.secret_hash);
-        let token = self
-            .state
-            .access
-            .tokens
-            .get_mut(id.as_str())
-            .expect("it was looked up");
-        if token.uses_left.is_some() {
-            let token = Arc::make_mut(token);
-            token.uses_left = token.uses_left.map(|left| left - 1);
+        let tokens = &mut self.state.access.tokens;
+        let token = tokens.get_mut(id.as_str()).expect("it was looked up");
+
+        if let Some(uses_left) = token.uses_left {
+            Arc::make_mut(token).uses_left = Some(uses_left - 1);
         }
+
         Outcome::Token(id)
     }
 
     pub fn set_role(&mut self, set: &SetRole) -> Outcome {
         let binding = set.binding.clone().unwrap_or_default();
-        let bound = (
+        let key = (
             binding.subject.as_str().into(),
             binding.queue.as_str().into(),
             binding.role,
         );
+
         if set.revoked {
-            self.state.access.roles.remove(&bound);
+            self.state.access.roles.remove(&key);
         } else {
-            self.state.access.roles.insert(bound);
+            self.state.access.roles.insert(key);
         }
+
         Outcome::Role(binding)
     }
 
     pub fn set_secret(&mut self, set: &SetSecret) -> Outcome {
         let grant = set.grant.clone().unwrap_or_default();
-        let granted = (
-            grant.source.as_str().into(),
-            grant.owner.as_str().into(),
-            grant.queue.as_str().into(),
-        );
+        let key = secret_key(&grant);
+
         if set.revoked {
-            self.state.access.secrets.remove(&granted);
+            self.state.access.secrets.remove(&key);
         } else {
-            self.state.access.secrets.insert(granted);
+            self.state.access.secrets.insert(key);
         }
+
         Outcome::Secret(grant)
     }
 
     pub fn set_revocation(&mut self, set: &SetRevocation) -> Outcome {
         if set.lifted {
-            let revocations = &mut self.state.access.revocations;
-            // A token that was revoked by itself stays revoked when its identity is admitted again.
-            if let Some(known) = revocations
-                .remove(set.subject.as_str())
-                .filter(|known| known.token_until_ms > 0)
-            {
-                let of_token = Revocation {
-                    until_ms: known.token_until_ms,
-                    token_until_ms: 0,
-                    ..known
-                };
-                revocations.insert(set.subject.as_str().into(), of_token);
-            }
+            self.lift_revocation(&set.subject);
         } else {
-            self.revoke(&set.subject, 0, String::new());
+            let revocation = Revocation {
+                created_ms: self.state.wall_ms,
+                until_ms: FOREVER,
+                ..Revocation::default()
+            };
+            self.add_revocation(&set.subject, revocation);
             self.pause_revoked_schedules();
         }
+
         Outcome::Revocation(set.subject.clone())
     }
 
-    /// Revokes a token until `until_ms`, or any subject for good if that is 0.
-    fn revoke(&mut self, subject: &str, until_ms: u64, token_name: String) {
-        let lasts = self.state.has(Feature::LastingRevocations);
-        let has_names = self.state.has(Feature::NamedTokens);
-        let State {
-            access,
-            indexes,
-            time_ms,
-            wall_ms,
-            ..
-        } = &mut *self.state;
-        let mut revocation = Revocation {
-            created_ms: *wall_ms,
-            until_ms,
-            token_name,
-            token_until_ms: 0,
+    fn lift_revocation(&mut self, subject: &str) {
+        let revocations = &mut self.state.access.revocations;
+        let Some(lifted) = revocations.remove(subject) else {
+            return;
         };
-        if let Some(known) = access.revocations.get_mut(subject).filter(|_| lasts) {
-            if known.until_ms == 0 {
-                if has_names && until_ms > 0 {
-                    (known.token_until_ms, known.token_name) = (until_ms, revocation.token_name);
+
+        // A token that was revoked by itself stays revoked when its identity is admitted again.
+        if lifted.token_until_ms > 0 {
+            let of_token = Revocation {
+                until_ms: lifted.token_until_ms,
+                token_until_ms: 0,
+                ..lifted
+            };
+            revocations.insert(subject.into(), of_token);
+        }
+    }
+
+    /// Revokes a subject. A permanent revocation takes precedence over a token's, which expires, in whichever order
+    /// they come. It remembers the token's revocation, which applies again once the permanent one is lifted.
+    fn add_revocation(&mut self, subject: &str, mut new: Revocation) {
+        let permanent_wins = self.state.has(Feature::LastingRevocations);
+        let remembers_token = self.state.has(Feature::NamedTokens);
+
+        if permanent_wins && let Some(known) = self.state.access.revocations.get_mut(subject) {
+            if is_permanent(known) {
+                if remembers_token && !is_permanent(&new) {
+                    remember_token_revocation(known, &new);
                 }
                 return;
             }
-            if has_names && until_ms == 0 {
-                (revocation.token_until_ms, revocation.token_name) =
-                    (known.until_ms, known.token_name.clone());
+
+            if remembers_token && is_permanent(&new) {
+                remember_token_revocation(&mut new, known);
             }
         }
-        // A job carries its token's role, which its tasks would get back.
-        let has_jobs = |owner: &str| indexes.owners.of(owner).jobs > 0;
-        let is_needed = |subject: &str, name: &str| {
-            lasts
-                && (has_jobs(subject) || (!name.is_empty() && has_jobs(&format!("{TOKEN}{name}"))))
-        };
-        let over = |known: &Revocation| known.until_ms > 0 && known.until_ms <= *time_ms;
-        let over: Vec<Arc<str>> = access
-            .revocations
-            .iter()
-            .filter(|(subject, known)| over(known) && !is_needed(subject, &known.token_name))
+
+        self.forget_expired_revocations();
+        self.state.access.revocations.insert(subject.into(), new);
+    }
+
+    fn forget_expired_revocations(&mut self) {
+        let revocations = self.state.access.revocations.iter();
+        let expired: Vec<Arc<str>> = revocations
+            .filter(|(subject, revocation)| may_forget(self.state, subject, revocation))
             .map(|(subject, _)| subject.clone())
             .collect();
-        for subject in over {
-            access.revocations.remove(&subject);
+
+        for subject in expired {
+            self.state.access.revocations.remove(&subject);
         }
-        access.revocations.insert(subject.into(), revocation);
     }
+}
+
+fn is_permanent(revocation: &Revocation) -> bool {
+    revocation.until_ms == FOREVER
+}
+
+fn remember_token_revocation(permanent: &mut Revocation, of_token: &Revocation) {
+    permanent.token_until_ms = of_token.until_ms;
+    permanent.token_name.clone_from(&of_token.token_name);
+}
+
+/// Whether a revocation has expired, and no job in the state still needs it.
+fn may_forget(state: &State, subject: &str, revocation: &Revocation) -> bool {
+    if is_permanent(revocation) || revocation.until_ms > state.time_ms {
+        return false;
+    }
+    if !state.has(Feature::LastingRevocations) {
+        return true;
+    }
+
+    // A job carries its token's role, which its tasks would get back. The jobs of a named token belong to the name.
+    let owners = &state.indexes.owners;
+    let name = &revocation.token_name;
+    let subject_has_jobs = owners.of(subject).jobs > 0;
+    let name_has_jobs = !name.is_empty() && owners.of(&format!("{TOKEN}{name}")).jobs > 0;
+
+    !subject_has_jobs && !name_has_jobs
 }
 
 #[cfg(test)]

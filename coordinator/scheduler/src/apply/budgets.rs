@@ -6,9 +6,14 @@ use proto::{
     v1::BudgetPeriod,
 };
 
-use super::{Transition, queues::admit_name};
+use super::{
+    Transition,
+    queues::{admit_name, queue_not_found},
+};
 use crate::{
-    Code, Outcome, Rejection, State, limits,
+    Code, Outcome, Rejection, State,
+    job::Record,
+    limits,
     sharing::{
         budgets::{Budget, Scope, period_end_ms},
         preemption::Eviction,
@@ -27,114 +32,122 @@ impl State {
             limits::NAME_BYTES,
             "the owner's name has {} bytes",
         )?;
+
         if BudgetPeriod::try_from(set.period).is_err() {
-            return Err(Rejection::invalid(
-                "period",
-                "the period must be a day, a week or a month",
-            ));
+            let message = "the period must be a day, a week or a month";
+            return Err(Rejection::invalid("period", message));
         }
+
         if !set.owner.is_empty() && !set.queue.is_empty() {
             let message = "a budget is for an owner or for a queue, not for both";
             return Err(Rejection::invalid("queue", message).hint("set two budgets"));
         }
-        let Some(known) = self.budgets.get(&set.name) else {
-            return self.admit_new_budget(set);
-        };
-        for (field, asked, known) in [
-            ("owner", &set.owner, &known.owner),
-            ("queue", &set.queue, &known.queue),
-        ] {
-            if !asked.is_empty() && asked != known {
-                let name = &set.name;
-                return Err(Rejection::invalid(
-                    field,
-                    format!("the {field} of budget `{name}` can't be changed"),
-                )
-                .hint(format!(
-                    "choose another name, or delete it first with `millgrid budget rm {name}`"
-                )));
-            }
+
+        match self.budgets.get(&set.name) {
+            Some(budget) => admit_same_scope(budget, set),
+            None => self.admit_new_budget(set),
         }
-        Ok(())
     }
 
     fn admit_new_budget(&self, set: &SetBudget) -> Result<(), Rejection> {
         if set.limit_nanos.is_none() {
-            return Err(Rejection::invalid("limit", "a new budget needs a limit")
-                .hint("e.g. `--limit 500`"));
+            let message = "a new budget needs a limit";
+            return Err(Rejection::invalid("limit", message).hint("e.g. `--limit 500`"));
         }
+
         if !set.queue.is_empty() && !self.queues.contains_key(set.queue.as_str()) {
-            let message = format!("there is no queue `{:.64}`", set.queue);
-            return Err(Rejection::new(
-                Code::NotFound,
-                ErrorReason::QueueNotFound,
-                "queue",
-                message,
-            )
-            .hint("list them with `millgrid queue ls`"));
+            let shortened = format!("{:.64}", set.queue);
+            return Err(queue_not_found("queue", &shortened));
         }
+
         if self.budgets.iter().count() >= limits::BUDGETS {
             let message = format!("there are {} budgets, which is the limit", limits::BUDGETS);
+            let hint = "delete one with `millgrid budget rm`";
             return Err(
-                Rejection::exhausted(ErrorReason::TooManyBudgets, "name", message)
-                    .hint("delete one with `millgrid budget rm`"),
+                Rejection::exhausted(ErrorReason::TooManyBudgets, "name", message).hint(hint),
             );
         }
+
         Ok(())
     }
 
     pub(crate) fn admit_delete_budget(&self, delete: &DeleteBudget) -> Result<(), Rejection> {
-        self.budgets.get(&delete.name).map(|_| ()).ok_or_else(|| {
-            let message = format!("there is no budget `{:.64}`", delete.name);
-            Rejection::new(Code::NotFound, ErrorReason::BudgetNotFound, "name", message)
-                .hint("list them with `millgrid budget ls`")
-        })
+        if self.budgets.get(&delete.name).is_some() {
+            return Ok(());
+        }
+
+        let message = format!("there is no budget `{:.64}`", delete.name);
+        let hint = "list them with `millgrid budget ls`";
+        Err(Rejection::new(Code::NotFound, ErrorReason::BudgetNotFound, "name", message).hint(hint))
     }
 
     /// The budgets whose period has ended, or was chosen by a clock that was ahead.
     pub(super) fn outdated_budgets(&self, wall_ms: i64) -> impl Iterator<Item = &Budget> {
         self.budgets.iter().filter(move |budget| {
-            let end_ms = |lead_ms| period_end_ms(budget.period(), wall_ms.saturating_add(lead_ms));
-            !(end_ms(0)..=end_ms(CLOCK_STEP_MS)).contains(&budget.reset_ms)
+            let earliest_reset_ms = period_end_ms(budget.period(), wall_ms);
+            let latest_reset_ms =
+                period_end_ms(budget.period(), wall_ms.saturating_add(CLOCK_STEP_MS));
+
+            !(earliest_reset_ms..=latest_reset_ms).contains(&budget.reset_ms)
         })
     }
 }
 
+/// Refuses to give an existing budget another owner or queue. The command may leave both empty.
+fn admit_same_scope(budget: &Budget, set: &SetBudget) -> Result<(), Rejection> {
+    let field = if !set.owner.is_empty() && set.owner != budget.owner {
+        "owner"
+    } else if !set.queue.is_empty() && set.queue != budget.queue {
+        "queue"
+    } else {
+        return Ok(());
+    };
+
+    let name = &set.name;
+    let message = format!("the {field} of budget `{name}` can't be changed");
+    let hint = format!("choose another name, or delete it first with `millgrid budget rm {name}`");
+    Err(Rejection::invalid(field, message).hint(hint))
+}
+
 impl Transition<'_> {
     pub fn set_budget(&mut self, set: &SetBudget) -> Outcome {
-        let mut budget = self
-            .state
-            .budgets
-            .get(&set.name)
-            .cloned()
-            .unwrap_or_else(|| Budget {
+        let mut budget = match self.state.budgets.get(&set.name) {
+            Some(known) => known.clone(),
+            None => Budget {
                 name: set.name.clone(),
                 owner: set.owner.clone(),
                 queue: set.queue.clone(),
                 ..Budget::default()
-            });
-        let mut periods = [set.period(), budget.period()].into_iter();
-        let period = periods
-            .find(|period| *period != BudgetPeriod::Unspecified)
-            .unwrap_or(BudgetPeriod::Month);
+            },
+        };
+
+        let period = match (set.period(), budget.period()) {
+            (BudgetPeriod::Unspecified, BudgetPeriod::Unspecified) => BudgetPeriod::Month,
+            (BudgetPeriod::Unspecified, current) => current,
+            (asked, _) => asked,
+        };
         if period != budget.period() {
-            (budget.period, budget.reset_ms) =
-                (period.into(), period_end_ms(period, self.state.wall_ms));
+            budget.period = period.into();
+            budget.reset_ms = period_end_ms(period, self.state.wall_ms);
         }
-        budget.limit_nanos = set.limit_nanos.unwrap_or(budget.limit_nanos);
+
+        if let Some(limit_nanos) = set.limit_nanos {
+            budget.limit_nanos = limit_nanos;
+        }
+
         self.put_budget(budget);
         Outcome::Budget(set.name.clone())
     }
 
     pub fn delete_budget(&mut self, delete: &DeleteBudget) -> Outcome {
-        let budget = self
-            .state
-            .budgets
-            .remove(&delete.name)
-            .expect("it was looked up");
-        if budget.spent_index.is_some() {
+        let budgets = &mut self.state.budgets;
+        let budget = budgets.remove(&delete.name).expect("it was looked up");
+
+        let was_blocking = budget.spent_index.is_some();
+        if was_blocking {
             self.state.index_budgets(&[Scope::of(&budget)]);
         }
+
         Outcome::Budget(budget.name)
     }
 
@@ -143,21 +156,22 @@ impl Transition<'_> {
         if self.state.outdated_budgets(wall_ms).next().is_none() {
             return 0;
         }
+
+        // The costs up to now belong to the old period.
         self.meter();
+
         let outdated: Vec<Budget> = self.state.outdated_budgets(wall_ms).cloned().collect();
         let count = outdated.len() as u32;
-        for budget in outdated {
-            let spent_nanos = if budget.reset_ms <= wall_ms {
-                0
-            } else {
-                budget.spent_nanos
-            };
-            self.put_budget(Budget {
-                spent_nanos,
-                reset_ms: period_end_ms(budget.period(), wall_ms),
-                ..budget
-            });
+        for mut budget in outdated {
+            // A budget whose period was only chosen by a wrong clock keeps its spending.
+            let period_has_ended = budget.reset_ms <= wall_ms;
+            if period_has_ended {
+                budget.spent_nanos = 0;
+            }
+            budget.reset_ms = period_end_ms(budget.period(), wall_ms);
+            self.put_budget(budget);
         }
+
         count
     }
 
@@ -166,18 +180,20 @@ impl Transition<'_> {
         self.state.budgets.put(budget);
     }
 
-    /// Blocks or frees the jobs of the budgets that have crossed their limit.
+    /// Blocks or frees the jobs of the budgets that have crossed their limit, in either direction.
     pub(super) fn enforce_budgets(&mut self) {
         let mut crossed = Vec::new();
         while let Some(scope) = self.changed_scopes.pop_first() {
             for budget in self.state.budgets.of_mut(&scope) {
+                let was_spent = budget.spent_index.is_some();
                 let is_spent = budget.spent_nanos >= budget.limit_nanos;
-                if is_spent != budget.spent_index.is_some() {
+                if is_spent != was_spent {
                     budget.spent_index = is_spent.then_some(self.state.index);
                     crossed.push(scope.clone());
                 }
             }
         }
+
         if !crossed.is_empty() {
             self.state.index_budgets(&crossed);
         }
@@ -189,11 +205,14 @@ impl Transition<'_> {
             let Some(job) = self.state.jobs.get(id).filter(|job| job.is_at_max_cost()) else {
                 continue;
             };
-            let running = job
+
+            let ordinals: Vec<u32> = job
                 .records
                 .iter()
-                .filter(|(_, one)| one.lease().is_some_and(|lease| lease.kill.is_none()));
-            let ordinals: Vec<u32> = running.map(|(ordinal, _)| *ordinal).collect();
+                .filter(|(_, record)| is_leased_and_not_stopping(record))
+                .map(|(ordinal, _)| *ordinal)
+                .collect();
+
             let requeue = Eviction {
                 claimant: 0,
                 by: "--max-cost".into(),
@@ -203,4 +222,8 @@ impl Transition<'_> {
             self.ask_to_yield(id, ordinals, &requeue);
         }
     }
+}
+
+fn is_leased_and_not_stopping(record: &Record) -> bool {
+    record.lease().is_some_and(|lease| lease.kill.is_none())
 }

@@ -10,7 +10,7 @@ use super::Transition;
 use crate::{
     Feature, State,
     job::{EndedAttempt, Job, Lease},
-    resources::session::WorkerDescriptor,
+    resources::{pools::Pool, session::WorkerDescriptor},
     sharing::budgets::Scope,
 };
 
@@ -20,23 +20,42 @@ const LIMITED_INTERVAL_MS: u64 = 1_000;
 const UNLIMITED_INTERVAL_MS: u64 = 60_000;
 /// A whole machine, as a share in millionths.
 const WHOLE: u64 = 1_000_000;
+/// A price times a share is in trillionths of the currency unit, and a cost is in billionths.
+const TRILLIONTHS_PER_BILLIONTH: u128 = 1_000;
+const HOUR_MS: u128 = 3_600_000;
 
 impl State {
     /// The log time from which a `Tick` charges what runs; `None` while nothing with a price does.
     pub fn next_metering_ms(&self) -> Option<u64> {
+        let due_ms = self.meter.due_ms?;
+
         // A metering looks at every worker, so large grids pause a millisecond for each.
-        self.meter
-            .due_ms
-            .map(|due_ms| due_ms.max(self.meter.attempts_ms + self.sessions.len() as u64))
+        let pause_end_ms = self.meter.attempts_ms + self.sessions.len() as u64;
+        Some(due_ms.max(pause_end_ms))
     }
 
+    fn is_metering_due(&self) -> bool {
+        self.next_metering_ms()
+            .is_some_and(|due_ms| due_ms <= self.time_ms)
+    }
+
+    /// Schedules a metering after this interval, unless an earlier one is scheduled.
     fn meter_within(&mut self, interval_ms: u64) {
-        let due_ms = self.time_ms + interval_ms;
-        self.meter.due_ms = Some(
-            self.meter
-                .due_ms
-                .map_or(due_ms, |earlier_ms| earlier_ms.min(due_ms)),
-        );
+        let latest_ms = self.time_ms + interval_ms;
+        let scheduled_ms = self.meter.due_ms.unwrap_or(u64::MAX);
+        self.meter.due_ms = Some(scheduled_ms.min(latest_ms));
+    }
+
+    /// Schedules a metering, which finds out whether anything has a price after the current command.
+    fn meter_after_command(&mut self) {
+        if !self.sessions.is_empty() || !self.budgets.is_empty() {
+            self.meter_within(LIMITED_INTERVAL_MS);
+        }
+    }
+
+    /// Whether the grid has a budget. Machines are charged only then.
+    fn has_grid_budget(&self) -> bool {
+        !self.budgets.of(&Scope::Grid).is_empty()
     }
 
     fn metering_interval_ms(&self, job: &Job) -> u64 {
@@ -63,21 +82,78 @@ impl State {
 
     /// The hourly price of all workers, and of the pools' machines that have none, in millionths.
     fn price_of_machines(&self) -> u64 {
-        let workers = self
-            .sessions
-            .values()
-            .filter_map(|session| self.price_of(&session.descriptor));
-        let others = self.pools.values().flat_map(|pool| {
-            let alone = pool
-                .machines
-                .iter()
-                .filter(|(name, machine)| self.session_on(name, machine).is_none());
+        let mut total: u64 = 0;
+
+        for session in self.sessions.values() {
+            let price = self.price_of(&session.descriptor).unwrap_or(0);
+            total = total.saturating_add(price);
+        }
+        for pool in self.pools.values() {
+            total = total.saturating_add(self.price_of_machines_without_session(pool));
+        }
+
+        total
+    }
+
+    /// The expected hourly price of a pool's machines that were launched and have no session, in millionths.
+    fn price_of_machines_without_session(&self, pool: &Pool) -> u64 {
+        let mut total: u64 = 0;
+
+        for (name, machine) in &pool.machines {
+            let has_session = self.session_on(name, machine).is_some();
             // A group's machine exists once the fleet has named it. Until then its start may be refused again and again.
-            let launched =
-                alone.filter(|(_, machine)| machine.group.is_empty() || machine.worker.is_some());
-            launched.filter_map(|(_, machine)| pool.expected_price(pool.group(&machine.group)?))
-        });
-        workers.chain(others).fold(0, u64::saturating_add)
+            let is_launched = machine.group.is_empty() || machine.worker.is_some();
+            if has_session || !is_launched {
+                continue;
+            }
+
+            if let Some(group) = pool.group(&machine.group)
+                && let Some(price) = pool.expected_price(group)
+            {
+                total = total.saturating_add(price);
+            }
+        }
+
+        total
+    }
+
+    /// The cost of each job's started attempts during a span of log time, by job. Workers without a price are left out.
+    fn costs_of_running_jobs(&self, span_ms: Range<u64>) -> BTreeMap<u64, u64> {
+        let mut costs = BTreeMap::<u64, u64>::new();
+
+        for session in self.sessions.values() {
+            let Some(price) = self.price_of(&session.descriptor) else {
+                continue;
+            };
+
+            for (id, ordinal) in &session.holds.leases {
+                let job = self.jobs.get(*id).expect("a lease is of a job");
+                if let Some(lease) = job.records[ordinal].lease()
+                    && lease.start_ms.is_some()
+                {
+                    let run_ms = run_ms_at(lease, span_ms.start)..run_ms_at(lease, span_ms.end);
+                    let nanos = cost_nanos(price, share(job, lease, &session.descriptor), run_ms);
+                    let total = costs.entry(*id).or_default();
+                    *total = total.saturating_add(nanos);
+                }
+            }
+        }
+
+        costs
+    }
+
+    /// The most run time that an ended attempt is charged for. Its worker's clock may be wrong, so the lease's age
+    /// caps it.
+    fn max_charged_run_ms(&self, lease: &Lease, fact: &EndedAttempt) -> u64 {
+        let log_age_ms = self.time_ms.saturating_sub(lease.granted_ms);
+        if !self.has(Feature::Budgets) {
+            return log_age_ms;
+        }
+
+        // Log time stands still without a leader. That time counts if both the worker and the leader have seen it pass.
+        let wall_age_ms = elapsed_ms(lease.granted_wall_ms, self.wall_ms);
+        let agreed_ms = fact.run_ms.min(wall_age_ms);
+        log_age_ms.max(agreed_ms)
     }
 }
 
@@ -87,38 +163,44 @@ impl Transition<'_> {
         if !self.state.has(Feature::Budgets) {
             return;
         }
+
         match command {
+            // These change prices or budgets.
             Command::SetPool(_)
             | Command::DeclarePool(_)
             | Command::NotePrices(_)
-            | Command::SetBudget(_) => self.meter(),
+            | Command::SetBudget(_) => {
+                self.meter();
+                self.state.meter_after_command();
+            }
+
+            // These change the set of machines.
             Command::OpenSession(_)
             | Command::ExpireSession(_)
             | Command::StartMachines(_)
             | Command::NameMachine(_)
             | Command::ForgetMachine(_)
-                if !self.state.budgets.of(&Scope::Grid).is_empty() =>
+                if self.state.has_grid_budget() =>
             {
                 if self.state.meter.machines_ms < self.state.time_ms {
                     self.meter_machines();
                 }
+                self.state.meter_after_command();
             }
-            Command::SetJob(set) if set.max_cost_nanos.is_some() => {}
+
+            Command::SetJob(set) if set.max_cost_nanos.is_some() => {
+                self.state.meter_after_command()
+            }
+
             // A leader that has stalled may propose grants before the overdue tick.
             Command::Tick(_) | Command::GrantTasks(_) | Command::GrantGang(_)
-                if self
-                    .state
-                    .next_metering_ms()
-                    .is_some_and(|due_ms| due_ms <= self.state.time_ms) =>
+                if self.state.is_metering_due() =>
             {
                 self.meter();
-                return self.settle();
+                self.settle();
             }
-            _ => return,
-        }
-        // The next metering finds out whether anything has a price after the command.
-        if !self.state.sessions.is_empty() || !self.state.budgets.is_empty() {
-            self.state.meter_within(LIMITED_INTERVAL_MS);
+
+            _ => {}
         }
     }
 
@@ -129,47 +211,31 @@ impl Transition<'_> {
         self.meter_attempts();
     }
 
+    /// Charges the grid's budgets for all machines, from their last metering up to now.
     fn meter_machines(&mut self) {
-        let now_ms = self.state.time_ms;
-        let since_ms = std::mem::replace(&mut self.state.meter.machines_ms, now_ms);
-        if !self.state.budgets.of(&Scope::Grid).is_empty()
-            && let price @ 1.. = self.state.price_of_machines()
-        {
-            self.spend(Scope::Grid, cost_nanos(price, WHOLE, since_ms..now_ms));
+        let span_ms = self.state.meter.machines_ms..self.state.time_ms;
+        self.state.meter.machines_ms = span_ms.end;
+        if !self.state.has_grid_budget() {
+            return;
+        }
+
+        let price = self.state.price_of_machines();
+        if price > 0 {
+            self.spend(Scope::Grid, cost_nanos(price, WHOLE, span_ms));
             self.state.meter_within(LIMITED_INTERVAL_MS);
         }
     }
 
+    /// Charges the running attempts to their jobs, from their last metering up to now.
     fn meter_attempts(&mut self) {
-        let now_ms = self.state.time_ms;
-        let since_ms = std::mem::replace(&mut self.state.meter.attempts_ms, now_ms);
-        let mut costs = BTreeMap::<u64, u64>::new();
-        for session in self.state.sessions.values() {
-            let Some(price) = self.state.price_of(&session.descriptor) else {
-                continue;
-            };
-            for (id, ordinal) in &session.holds.leases {
-                let job = self.state.jobs.get(*id).expect("a lease is of a job");
-                let Some(lease) = job.records[ordinal]
-                    .lease()
-                    .filter(|lease| lease.start_ms.is_some())
-                else {
-                    continue;
-                };
-                let span_ms = run_ms_at(lease, since_ms)..run_ms_at(lease, now_ms);
-                let sum = costs.entry(*id).or_default();
-                *sum = sum.saturating_add(cost_nanos(
-                    price,
-                    share(job, lease, &session.descriptor),
-                    span_ms,
-                ));
-            }
-        }
-        for (id, nanos) in costs {
+        let span_ms = self.state.meter.attempts_ms..self.state.time_ms;
+        self.state.meter.attempts_ms = span_ms.end;
+
+        for (id, nanos) in self.state.costs_of_running_jobs(span_ms) {
             self.charge_job(id, nanos);
-            let interval_ms = self
-                .state
-                .metering_interval_ms(self.state.jobs.get(id).expect("it was found"));
+
+            let job = self.state.jobs.get(id).expect("it was found");
+            let interval_ms = self.state.metering_interval_ms(job);
             self.state.meter_within(interval_ms);
         }
     }
@@ -182,42 +248,37 @@ impl Transition<'_> {
         lease: &Lease,
         fact: &EndedAttempt,
     ) {
-        let state = &*self.state;
-        let Some(price) = state.price_of(descriptor) else {
+        let Some(price) = self.state.price_of(descriptor) else {
             return;
         };
-        let (Some(start_ms), Some(job)) = (fact.start_ms, state.jobs.get(id)) else {
+        let Some(start_ms) = fact.start_ms else {
             return;
         };
-        let between =
-            |from_ms: i64, to_ms: i64| u64::try_from(to_ms.saturating_sub(from_ms)).unwrap_or(0);
-        // The run time comes from the worker's clock, which may be wrong, so the lease's age caps it.
-        let mut age_ms = state.time_ms.saturating_sub(lease.granted_ms);
-        if state.has(Feature::Budgets) {
-            // Log time stands still without a leader. That time counts if both the worker and the leader have seen it pass.
-            age_ms = age_ms.max(
-                fact.run_ms
-                    .min(between(lease.granted_wall_ms, state.wall_ms)),
-            );
-        }
-        let span_ms =
-            run_ms_at(lease, state.meter.attempts_ms)..between(start_ms, fact.end_ms).min(age_ms);
-        self.charge_job(
-            id,
-            cost_nanos(price, share(job, lease, descriptor), span_ms),
-        );
+        let Some(job) = self.state.jobs.get(id) else {
+            return;
+        };
+
+        let charged_ms = run_ms_at(lease, self.state.meter.attempts_ms);
+        let reported_ms = elapsed_ms(start_ms, fact.end_ms);
+        let total_ms = reported_ms.min(self.state.max_charged_run_ms(lease, fact));
+
+        let nanos = cost_nanos(price, share(job, lease, descriptor), charged_ms..total_ms);
+        self.charge_job(id, nanos);
     }
 
+    /// Adds a cost to a job, and to the budgets of its queue and its owner.
     fn charge_job(&mut self, id: u64, nanos: u64) {
         if nanos == 0 {
             return;
         }
+
         let job = self.state.jobs.get_mut(id).expect("an attempt is of a job");
         let was_at_limit = job.is_at_max_cost();
         job.extra_mut().cost_nanos = job.cost_nanos().saturating_add(nanos);
         if job.is_at_max_cost() && !was_at_limit {
             self.costly_jobs.push(id);
         }
+
         for scope in Scope::paying_for(&job.settings) {
             self.spend(scope, nanos);
         }
@@ -233,9 +294,17 @@ impl Transition<'_> {
 
 /// The time for which an attempt had been known to run at a log time.
 fn run_ms_at(lease: &Lease, time_ms: u64) -> u64 {
-    lease.start_ms.map_or(0, |_| {
-        time_ms.saturating_sub(lease.granted_ms + u64::from(lease.start_delay_ms))
-    })
+    if lease.start_ms.is_none() {
+        return 0;
+    }
+
+    let start_reported_ms = lease.granted_ms + u64::from(lease.start_delay_ms);
+    time_ms.saturating_sub(start_reported_ms)
+}
+
+/// The time between two readings of a wall clock; 0 if the second is the earlier one.
+fn elapsed_ms(from_ms: i64, to_ms: i64) -> u64 {
+    u64::try_from(to_ms.saturating_sub(from_ms)).unwrap_or(0)
 }
 
 /// An attempt's share of its machine, in millionths.
@@ -247,8 +316,14 @@ fn share(job: &Job, lease: &Lease, descriptor: &WorkerDescriptor) -> u64 {
 
 /// The cost of a share of an hourly price, both in millionths. The costs of adjacent spans add up without rounding error.
 fn cost_nanos(price: u64, share: u64, span_ms: Range<u64>) -> u64 {
-    let until = |ms: u64| {
-        (u128::from(price) * u128::from(share)).saturating_mul(ms.into()) / 1_000 / 3_600_000
-    };
-    u64::try_from(until(span_ms.end).saturating_sub(until(span_ms.start))).unwrap_or(u64::MAX)
+    let until_start = nanos_until(price, share, span_ms.start);
+    let until_end = nanos_until(price, share, span_ms.end);
+
+    u64::try_from(until_end.saturating_sub(until_start)).unwrap_or(u64::MAX)
+}
+
+/// The cost of the span from 0 to `end_ms`, rounded down.
+fn nanos_until(price: u64, share: u64, end_ms: u64) -> u128 {
+    let hourly_trillionths = u128::from(price) * u128::from(share);
+    hourly_trillionths.saturating_mul(end_ms.into()) / TRILLIONTHS_PER_BILLIONTH / HOUR_MS
 }

@@ -13,6 +13,7 @@ use proto::{
 use super::Transition;
 use crate::{
     Code, Outcome, Rejection, State, limits,
+    resources::licenses::License,
     sharing::{
         preemption::{self, admit_policy},
         queue::{DEFAULT, Queue},
@@ -22,97 +23,93 @@ use crate::{
 
 impl State {
     pub(crate) fn admit_create_queue(&self, create: &CreateQueue) -> Result<(), Rejection> {
-        admit_name(&create.name)?;
-        if self.queues.contains_key(create.name.as_str()) {
-            let message = format!("there is a queue `{}` already", create.name);
+        let name = create.name.as_str();
+        admit_name(name)?;
+
+        if self.queues.contains_key(name) {
+            let message = format!("there is a queue `{name}` already");
+            let hint = format!("change it with `millgrid queue set {name}`");
             return Err(Rejection::new(
                 Code::AlreadyExists,
                 ErrorReason::QueueExists,
                 "name",
                 message,
             )
-            .hint(format!(
-                "change it with `millgrid queue set {}`",
-                create.name
-            )));
+            .hint(hint));
         }
+
         if self.queues.len() >= limits::QUEUES {
             let message = format!("there are {} queues, which is the limit", self.queues.len());
+            let hint = "delete one that isn't used";
             return Err(
-                Rejection::exhausted(ErrorReason::TooManyQueues, "name", message)
-                    .hint("delete one that isn't used"),
+                Rejection::exhausted(ErrorReason::TooManyQueues, "name", message).hint(hint),
             );
         }
-        create.settings.as_ref().map_or(Ok(()), admit_settings)
-    }
 
-    pub(crate) fn admit_set_queue(&self, set: &SetQueue) -> Result<(), Rejection> {
-        self.admit_queue(&set.name)?;
-        set.settings.as_ref().map_or(Ok(()), admit_settings)
-    }
-
-    pub(crate) fn admit_delete_queue(&self, delete: &DeleteQueue) -> Result<(), Rejection> {
-        self.admit_queue(&delete.name)?;
-        if delete.name == DEFAULT {
-            let message =
-                format!("queue `{DEFAULT}` can't be deleted: it takes the jobs that name none");
-            return Err(
-                Rejection::conflict(ErrorReason::DefaultQueue, message).hint("pause it instead")
-            );
-        }
-        let open = self.open_jobs_in(&delete.name);
-        if open > 0 {
-            let message = format!(
-                "queue `{}` has {open} jobs that have not ended",
-                delete.name
-            );
-            return Err(
-                Rejection::conflict(ErrorReason::QueueNotEmpty, message).hint(format!(
-                    "let it run empty with `millgrid queue drain {}`, or cancel them",
-                    delete.name
-                )),
-            );
+        if let Some(settings) = &create.settings {
+            admit_settings(settings)?;
         }
         Ok(())
     }
 
+    pub(crate) fn admit_set_queue(&self, set: &SetQueue) -> Result<(), Rejection> {
+        self.admit_queue(&set.name)?;
+
+        if let Some(settings) = &set.settings {
+            admit_settings(settings)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn admit_delete_queue(&self, delete: &DeleteQueue) -> Result<(), Rejection> {
+        let name = delete.name.as_str();
+        self.admit_queue(name)?;
+
+        if name == DEFAULT {
+            let message =
+                format!("queue `{DEFAULT}` can't be deleted: it takes the jobs that name none");
+            let hint = "pause it instead";
+            return Err(Rejection::conflict(ErrorReason::DefaultQueue, message).hint(hint));
+        }
+
+        let open = self.open_jobs_in(name);
+        if open > 0 {
+            let message = format!("queue `{name}` has {open} jobs that have not ended");
+            let hint =
+                format!("let it run empty with `millgrid queue drain {name}`, or cancel them");
+            return Err(Rejection::conflict(ErrorReason::QueueNotEmpty, message).hint(hint));
+        }
+
+        Ok(())
+    }
+
     pub(crate) fn admit_quota(&self, set: &SetQuota) -> Result<(), Rejection> {
-        self.admit_queue(&set.queue)?;
-        let owner = &*set.owner;
-        let quotas = &self.queues[&*set.queue].quotas;
+        let queue = set.queue.as_str();
+        let owner = set.owner.as_str();
+        self.admit_queue(queue)?;
+
         if owner.len() > limits::NAME_BYTES || owner.chars().any(char::is_control) {
-            return Err(Rejection::invalid("owner", "invalid owner name")
-                .hint("use the name that `millgrid whoami` prints for that user"));
+            let hint = "use the name that `millgrid whoami` prints for that user";
+            return Err(Rejection::invalid("owner", "invalid owner name").hint(hint));
         }
-        if set.removed && !quotas.has(owner) {
-            let whose = if owner.is_empty() {
-                "of each owner".to_owned()
-            } else {
-                format!("of `{owner}`")
-            };
-            let message = format!("queue `{}` has no quota {whose}", set.queue);
-            return Err(Rejection::new(
-                Code::NotFound,
-                ErrorReason::QuotaNotFound,
-                "owner",
-                message,
-            )
-            .hint(format!(
-                "list its quotas with `millgrid queue show {}`",
-                set.queue
-            )));
+
+        let quotas = &self.queues[queue].quotas;
+        if quotas.has(owner) {
+            return Ok(());
         }
-        if !set.removed && !quotas.has(owner) && quotas.len() >= limits::QUOTAS {
-            let message = format!(
-                "queue `{}` has {} quotas, which is the limit",
-                set.queue,
-                quotas.len()
-            );
+        if set.removed {
+            return Err(quota_not_found(queue, owner));
+        }
+
+        let count = quotas.len();
+        if count >= limits::QUOTAS {
+            let message = format!("queue `{queue}` has {count} quotas, which is the limit");
+            let hint = "set a default quota for all owners by omitting the name";
             return Err(
-                Rejection::exhausted(ErrorReason::TooManyQuotas, "owner", message)
-                    .hint("set a default quota for all owners by omitting the name"),
+                Rejection::exhausted(ErrorReason::TooManyQuotas, "owner", message).hint(hint),
             );
         }
+
         Ok(())
     }
 
@@ -120,25 +117,15 @@ impl State {
         if self.queues.contains_key(name) {
             return Ok(());
         }
-        let message = format!("there is no queue `{name}`");
-        Err(
-            Rejection::new(Code::NotFound, ErrorReason::QueueNotFound, "name", message)
-                .hint("list them with `millgrid queue ls`"),
-        )
+        Err(queue_not_found("name", name))
     }
 
-    /// Slow: looks at every open job. Queues are seldom deleted.
+    /// The number of a queue's jobs that have not ended. This looks at every open job, but queues are seldom deleted.
     fn open_jobs_in(&self, queue: &str) -> usize {
-        let in_it = |(_, id): &(i32, u64)| {
-            self.jobs
-                .get(*id)
-                .is_some_and(|job| *job.settings.queue == *queue)
-        };
-        self.indexes
-            .open
-            .values()
-            .flat_map(|jobs| jobs.iter())
-            .filter(in_it)
+        let open = self.indexes.open.values().flat_map(|jobs| jobs.iter());
+
+        open.filter_map(|(_, id)| self.jobs.get(id))
+            .filter(|job| *job.settings.queue == *queue)
             .count()
     }
 
@@ -155,20 +142,38 @@ impl State {
     pub(crate) fn admit_license(&self, set: &SetLicense) -> Result<(), Rejection> {
         admit_name(&set.name)?;
         Rejection::at_most("total", set.total, limits::LICENSE_TOTAL, "{} licenses")?;
-        let known = self.licenses.by_name.contains_key(set.name.as_str());
-        if !known && self.licenses.by_name.len() >= limits::LICENSES {
-            let message = format!(
-                "there are {} licenses, which is the limit",
-                self.licenses.by_name.len()
-            );
+
+        let licenses = &self.licenses.by_name;
+        let is_new = !licenses.contains_key(set.name.as_str());
+        if is_new && licenses.len() >= limits::LICENSES {
+            let message = format!("there are {} licenses, which is the limit", licenses.len());
             return Err(Rejection::exhausted(
                 ErrorReason::TooManyLicenses,
                 "name",
                 message,
             ));
         }
+
         Ok(())
     }
+}
+
+pub(super) fn queue_not_found(field: &'static str, name: &str) -> Rejection {
+    let message = format!("there is no queue `{name}`");
+    let hint = "list them with `millgrid queue ls`";
+    Rejection::new(Code::NotFound, ErrorReason::QueueNotFound, field, message).hint(hint)
+}
+
+/// The rejection for a missing quota. The empty owner names the queue's default quota.
+fn quota_not_found(queue: &str, owner: &str) -> Rejection {
+    let message = if owner.is_empty() {
+        format!("queue `{queue}` has no quota of each owner")
+    } else {
+        format!("queue `{queue}` has no quota of `{owner}`")
+    };
+    let hint = format!("list its quotas with `millgrid queue show {queue}`");
+
+    Rejection::new(Code::NotFound, ErrorReason::QuotaNotFound, "owner", message).hint(hint)
 }
 
 /// Whether a command for a queue has a field that came with [`crate::Feature::Preemption`].
@@ -195,37 +200,38 @@ pub(super) fn sets_patience(command: &Command) -> bool {
     }
 }
 
+/// Refuses a name that no queue, license, budget or pool can have.
 pub(super) fn admit_name(name: &str) -> Result<(), Rejection> {
-    let letter = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
-    let good = (1..=limits::QUEUE_NAME_BYTES).contains(&name.len())
-        && name.bytes().all(letter)
-        && !name.starts_with(['-', '.']);
-    if good {
+    let most = limits::QUEUE_NAME_BYTES;
+    let has_valid_length = (1..=most).contains(&name.len());
+    let has_valid_characters = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte));
+    let has_valid_start = !name.starts_with(['-', '.']);
+    if has_valid_length && has_valid_characters && has_valid_start {
         return Ok(());
     }
-    let most = limits::QUEUE_NAME_BYTES;
-    let message = format!("`{}` is no name", name.chars().take(40).collect::<String>());
-    Err(Rejection::invalid("name", message).hint(format!(
+
+    let message = format!("`{name:.40}` is no name");
+    let hint = format!(
         "use 1 to {most} letters, digits, `_`, `-` and `.`, beginning with a letter, a digit or `_`"
-    )))
+    );
+    Err(Rejection::invalid("name", message).hint(hint))
 }
 
 fn admit_settings(settings: &QueueSettings) -> Result<(), Rejection> {
-    settings.weight.map_or(Ok(()), |weight| {
-        Rejection::within("weight", weight, limits::WEIGHT)
-    })?;
-    let unknown = |placement: i32| {
-        !matches!(
-            Placement::try_from(placement),
-            Ok(Placement::Spread | Placement::Pack)
-        )
-    };
-    if settings.placement.is_some_and(unknown) {
-        return Err(Rejection::invalid(
-            "placement",
-            "the placement is neither spread nor pack",
-        ));
+    if let Some(weight) = settings.weight {
+        Rejection::within("weight", weight, limits::WEIGHT)?;
     }
+
+    match settings.placement.map(Placement::try_from) {
+        None | Some(Ok(Placement::Spread | Placement::Pack)) => {}
+        Some(Ok(Placement::Unspecified) | Err(_)) => {
+            let message = "the placement is neither spread nor pack";
+            return Err(Rejection::invalid("placement", message));
+        }
+    }
+
     admit_policy(settings)
 }
 
@@ -234,18 +240,17 @@ impl Transition<'_> {
         let mut queue = Queue::new();
         queue.usage.at_ms = self.state.time_ms;
         queue.set(&create.settings.unwrap_or_default());
+
         self.state.queues.insert(create.name.as_str().into(), queue);
         self.queues_changed();
         Outcome::Queue(create.name.clone())
     }
 
     pub fn set_queue(&mut self, set: &SetQueue) -> Outcome {
-        let queue = self
-            .state
-            .queues
-            .get_mut(set.name.as_str())
-            .expect("it was looked up");
+        let queues = &mut self.state.queues;
+        let queue = queues.get_mut(set.name.as_str()).expect("it was looked up");
         queue.set(&set.settings.unwrap_or_default());
+
         self.queues_changed();
         Outcome::Queue(set.name.clone())
     }
@@ -257,24 +262,23 @@ impl Transition<'_> {
         Outcome::Queue(delete.name.clone())
     }
 
-    /// Drops all claims once no queue may evict, since the planner then no longer looks at them.
+    /// Notes which queues may evict. Once none may, this drops all claims, since the planner no longer looks at them.
     fn queues_changed(&mut self) {
         self.state.note_evicting_queues();
         if self.state.preempts() {
             return;
         }
-        let claimed = self
-            .state
-            .sessions
+
+        let sessions = &mut self.state.sessions;
+        let claimed: Vec<u64> = sessions
             .iter()
-            .filter(|(_, session)| !session.claims.is_empty());
-        for id in claimed.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.state
-                .sessions
-                .get_mut(&id)
-                .expect("it was listed")
-                .claims
-                .clear();
+            .filter(|(_, session)| !session.claims.is_empty())
+            .map(|(id, _)| *id)
+            .collect();
+
+        for id in claimed {
+            let session = sessions.get_mut(&id).expect("it was listed");
+            session.claims.clear();
         }
     }
 
@@ -285,48 +289,53 @@ impl Transition<'_> {
             jobs,
             ..
         } = &mut *self.state;
-        let name: Arc<str> = queues
-            .get_key_value(&*set.queue)
-            .expect("it was looked up")
-            .0
-            .clone();
+        let (stored_name, _) = queues.get_key_value(&*set.queue).expect("it was looked up");
+        let name = Arc::clone(stored_name);
+
         let quotas = &mut queues.get_mut(&name).expect("it was looked up").quotas;
-        match set.removed {
-            true => quotas.remove(&set.owner),
-            false => quotas.set(&set.owner, &set.settings.unwrap_or_default()),
+        if set.removed {
+            quotas.remove(&set.owner);
+        } else {
+            quotas.set(&set.owner, &set.settings.unwrap_or_default());
         }
-        indexes.part_by_owner(&name, !quotas.is_empty(), jobs);
+
+        let has_quotas = !quotas.is_empty();
+        indexes.part_by_owner(&name, has_quotas, jobs);
+
         Outcome::Queue(set.queue.clone())
     }
 
+    /// Changes the half-life of usage. The time up to now counts under the old half-life, and 0 clears all usage.
     pub fn set_fair_share(&mut self, set: &SetFairShare) -> Outcome {
         let now_ms = self.state.time_ms;
-        let before = self.state.half_life_ms;
-        let names: Vec<_> = self.state.queues.keys().cloned().collect();
+        let old_half_life_ms = self.state.half_life_ms;
+
+        let names: Vec<Arc<str>> = self.state.queues.keys().cloned().collect();
         for name in names {
-            if let Some(queue) = self.state.queues.get_mut(&name) {
-                queue.count_usage(now_ms, before);
-                if set.half_life_ms == 0 {
-                    queue.usage = Usage {
-                        at_ms: now_ms,
-                        ..Usage::default()
-                    };
-                }
+            let queue = self.state.queues.get_mut(&name).expect("it was listed");
+            queue.count_usage(now_ms, old_half_life_ms);
+            if set.half_life_ms == 0 {
+                queue.usage = Usage {
+                    at_ms: now_ms,
+                    ..Usage::default()
+                };
             }
         }
+
         self.state.half_life_ms = set.half_life_ms;
         Outcome::FairShare(set.half_life_ms)
     }
 
     pub fn set_license(&mut self, set: &SetLicense) -> Outcome {
         let licenses = &mut self.state.licenses.by_name;
-        licenses.entry(set.name.as_str().into()).or_default().total = set.total;
-        if licenses
-            .get(set.name.as_str())
-            .is_some_and(|license| *license == crate::resources::licenses::License::default())
-        {
+        let license = licenses.entry(set.name.as_str().into()).or_default();
+        license.total = set.total;
+
+        // A total of 0 deletes a license that no task holds.
+        if *license == License::default() {
             licenses.remove(set.name.as_str());
         }
+
         Outcome::License(set.name.clone())
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use proto::{ErrorReason, internal::CreateToken};
 
+use super::{is_permanent, secret_in_use};
 use crate::{
     Code, Rejection, State, limits,
     sharing::access::{TOKEN, token_id},
@@ -13,92 +14,92 @@ use crate::{
 
 impl State {
     pub(super) fn admit_token_name(&self, create: &CreateToken) -> Result<(), Rejection> {
-        let name = create.name.as_str();
         let id = token_id(&create.secret_hash);
-        if self.access.tokens.values().any(|token| token.name == id) {
+        if self.has_token_named(&id) {
             let message = format!("the id `{id}` is already the name of an identity");
-            return Err(Rejection::new(
-                Code::AlreadyExists,
-                ErrorReason::TokenExists,
-                "secret_hash",
-                message,
-            )
-            .hint("generate another secret"));
+            return Err(secret_in_use(message));
         }
+
+        let name = create.name.as_str();
         if name.is_empty() {
             return Ok(());
         }
+
         if !create.pool.is_empty() {
-            return Err(
-                Rejection::invalid("name", "a worker token can't have a name")
-                    .hint("use `--description`; each worker is named after its host and its key"),
-            );
+            let hint = "use `--description`; each worker is named after its host and its key";
+            return Err(Rejection::invalid("name", "a worker token can't have a name").hint(hint));
         }
-        let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-        let is_valid = name.len() <= limits::TOKEN_NAME_BYTES
-            && is_plain(name.as_bytes()[0])
-            && name
-                .bytes()
-                .all(|byte| is_plain(byte) || b"._-@".contains(&byte));
-        if !is_valid {
+
+        if !is_valid_name(name) {
             let most = limits::TOKEN_NAME_BYTES;
-            return Err(Rejection::invalid("name", "invalid token name").hint(format!(
+            let hint = format!(
                 "use up to {most} of a-z, 0-9, `.`, `_`, `-` and `@`, starting with a letter or digit"
-            )));
+            );
+            return Err(Rejection::invalid("name", "invalid token name").hint(hint));
         }
+
         if self.is_name_revoked(name) {
-            return Err(Rejection::conflict(
-                ErrorReason::IdentityRevoked,
-                format!("`{TOKEN}{name}` is revoked"),
-            )
-            .hint(format!(
+            let message = format!("`{TOKEN}{name}` is revoked");
+            let hint = format!(
                 "revoke its leaked tokens, then run `millgrid cluster revoke {TOKEN}{name} --lift`"
-            )));
+            );
+            return Err(Rejection::conflict(ErrorReason::IdentityRevoked, message).hint(hint));
         }
-        if name.len() == id.len() && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return self.admit_adoption(name);
+
+        let looks_like_id =
+            name.len() == id.len() && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if looks_like_id {
+            self.admit_adoption(name)?;
         }
+
         Ok(())
+    }
+
+    fn has_token_named(&self, name: &str) -> bool {
+        self.access.tokens.values().any(|token| token.name == name)
     }
 
     /// Whether the identity of the tokens with this name is revoked; false for the empty name.
     pub(super) fn is_name_revoked(&self, name: &str) -> bool {
-        let revocation = self
-            .access
-            .revocations
-            .get(format!("{TOKEN}{name}").as_str());
-        !name.is_empty() && revocation.is_some_and(|known| known.until_ms == 0)
+        if name.is_empty() {
+            return false;
+        }
+
+        let identity = format!("{TOKEN}{name}");
+        let revocation = self.access.revocations.get(identity.as_str());
+        revocation.is_some_and(is_permanent)
     }
 
     /// Refuses an id that is not known as a user's identity, which is most likely a typo.
     fn admit_adoption(&self, id: &str) -> Result<(), Rejection> {
-        let identity: Arc<str> = format!("{TOKEN}{id}").into();
         let token = self.access.tokens.get(id);
-        let revocation = self.access.revocations.get(&identity);
         if token.is_some_and(|token| !token.pool.is_empty()) {
-            return Err(Rejection::invalid(
-                "name",
-                format!("`{id}` is a worker token, which has no identity to adopt"),
-            )
-            .hint("`millgrid token ls` lists the tokens"));
+            let message = format!("`{id}` is a worker token, which has no identity to adopt");
+            let hint = "`millgrid token ls` lists the tokens";
+            return Err(Rejection::invalid("name", message).hint(hint));
         }
-        let name = token
-            .map(|token| &token.name)
-            .or(revocation.map(|known| &known.token_name));
-        if let Some(name) = name.filter(|name| !name.is_empty()) {
-            return Err(Rejection::invalid(
-                "name",
-                format!("token `{id}` belongs to the identity `{TOKEN}{name}`"),
-            )
-            .hint(format!("pass `--name {name}`")));
+
+        // A revoked token is deleted, but its revocation keeps its name.
+        let identity: Arc<str> = format!("{TOKEN}{id}").into();
+        let revocation = self.access.revocations.get(&identity);
+        let token_name = match token {
+            Some(token) => Some(&token.name),
+            None => revocation.map(|revocation| &revocation.token_name),
+        };
+        if let Some(name) = token_name
+            && !name.is_empty()
+        {
+            let message = format!("token `{id}` belongs to the identity `{TOKEN}{name}`");
+            return Err(Rejection::invalid("name", message).hint(format!("pass `--name {name}`")));
         }
-        let is_known = name.is_some()
-            || self.indexes.newest.contains_key(&identity)
-            || self.roles_of(&identity, &[]).next().is_some()
-            || self.access.tokens.values().any(|token| token.name == id);
-        if is_known {
+
+        let is_token = token.is_some() || revocation.is_some();
+        let has_submitted = self.indexes.newest.contains_key(&identity);
+        let has_role = self.roles_of(&identity, &[]).next().is_some();
+        if is_token || has_submitted || has_role || self.has_token_named(id) {
             return Ok(());
         }
+
         let message =
             format!("`{id}` looks like a token's id, but `{identity}` has no token, job or role");
         let hint = format!(
@@ -106,4 +107,12 @@ impl State {
         );
         Err(Rejection::new(Code::NotFound, ErrorReason::TokenNotFound, "name", message).hint(hint))
     }
+}
+
+fn is_valid_name(name: &str) -> bool {
+    name.len() <= limits::TOKEN_NAME_BYTES
+        && name.starts_with(|first: char| first.is_ascii_lowercase() || first.is_ascii_digit())
+        && name
+            .chars()
+            .all(|one| matches!(one, 'a'..='z' | '0'..='9' | '.' | '_' | '-' | '@'))
 }
