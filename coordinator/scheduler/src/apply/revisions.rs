@@ -13,6 +13,7 @@ use proto::{
 use super::{
     Transition,
     needs::{admit_constraints, admit_resources},
+    submit::valid_hashes,
 };
 use crate::{
     Feature, Rejection, State,
@@ -20,7 +21,8 @@ use crate::{
     limits,
     resources::{requirements::Requirements, shape::Shape},
     retention::owners::{self, Holdings},
-    submission::blobs::Hash,
+    state::indexes::Indexes,
+    submission::blobs::{Blobs, Hash},
 };
 
 /// Whether a retry needs [`Feature::Revisions`].
@@ -30,33 +32,28 @@ pub(super) fn has_newer_fields(retry: &RetryTasks) -> bool {
 
 impl State {
     pub(super) fn admit_revision(&self, job: &Job, retry: &RetryTasks) -> Result<(), Rejection> {
-        if let Some(asked) = &retry.resources {
-            admit_resources(&Resources::from(replaced(job.settings.shape(), asked)))?;
+        if let Some(resources) = &retry.resources {
+            let shape = replaced(job.settings.shape(), resources);
+            admit_resources(&Resources::from(shape))?;
         }
-        admit_time_limit("time_limit", retry.time_limit_ms.unwrap_or_default())?;
-        let (id, Some(change)) = (retry.job_id, &retry.change) else {
-            return Ok(());
-        };
+        if let Some(time_limit_ms) = retry.time_limit_ms {
+            admit_time_limit("time_limit", time_limit_ms)?;
+        }
+        if let Some(change) = &retry.change {
+            self.admit_spec_change(retry.job_id, job, change)?;
+        }
+
+        Ok(())
+    }
+
+    fn admit_spec_change(&self, id: u64, job: &Job, change: &SpecChange) -> Result<(), Rejection> {
         if change.base_revision != job.revision() {
             let message = format!("another retry has just changed job {id}");
-            return Err(
-                Rejection::conflict(ErrorReason::JobChanged, message).hint(format!(
-                    "check it with `millgrid show {id}`, and retry again"
-                )),
-            );
+            let hint = format!("check it with `millgrid show {id}`, and retry again");
+            return Err(Rejection::conflict(ErrorReason::JobChanged, message).hint(hint));
         }
-        let most = limits::REVISIONS;
-        let most_bytes = limits::REPLACED_SPECS_BYTES;
-        if job.former_revisions().len() >= most
-            || job.replaced_spec_bytes() + job.text.spec().len() > most_bytes
-        {
-            let message = format!(
-                "job {id} can keep {most} earlier revisions, with {} KiB of specs in all",
-                most_bytes >> 10
-            );
-            return Err(Rejection::conflict(ErrorReason::TooManyRevisions, message)
-                .hint("submit it as a new job"));
-        }
+
+        admit_another_revision(id, job)?;
         Rejection::at_most(
             "change",
             change.spec.len(),
@@ -64,30 +61,45 @@ impl State {
             "the spec has {} bytes",
         )?;
         admit_constraints(&change.constraints)?;
+
         self.admit_stored(&change.blobs)?;
-        let blobs = blobs_of(job).len() + new_blobs(job, change).len();
+        let blob_count = blobs_of(job).len() + new_blobs(job, change).len();
         Rejection::at_most(
             "change",
-            blobs,
+            blob_count,
             limits::BLOBS_OF_A_JOB,
             "the job's revisions refer to {} blobs",
         )?;
-        let bytes = change.spec.len() as u64;
-        self.admit_share(
-            &job.settings.owner,
-            Holdings {
-                job_bytes: bytes,
-                memory_bytes: bytes,
-                ..Holdings::default()
-            },
-        )
+
+        let spec_bytes = change.spec.len() as u64;
+        let holdings = Holdings {
+            job_bytes: spec_bytes,
+            memory_bytes: spec_bytes,
+            ..Holdings::default()
+        };
+        self.admit_share(&job.settings.owner, holdings)
     }
+}
+
+/// Refuses to replace a job's spec if the job can't keep the current one among its former revisions.
+fn admit_another_revision(id: u64, job: &Job) -> Result<(), Rejection> {
+    let most = limits::REVISIONS;
+    let kept_bytes = job.replaced_spec_bytes() + job.text.spec().len();
+    if job.former_revisions().len() < most && kept_bytes <= limits::REPLACED_SPECS_BYTES {
+        return Ok(());
+    }
+
+    let most_kib = limits::REPLACED_SPECS_BYTES / 1024;
+    let message =
+        format!("job {id} can keep {most} earlier revisions, with {most_kib} KiB of specs in all");
+    Err(Rejection::conflict(ErrorReason::TooManyRevisions, message).hint("submit it as a new job"))
 }
 
 impl Transition<'_> {
     /// Applies the changes of a retry, if it has any.
     pub(super) fn revise(&mut self, retry: &RetryTasks) {
-        let has_revisions = self.state.has(Feature::Revisions);
+        let id = retry.job_id;
+        let keeps_revisions = self.state.has(Feature::Revisions);
         let State {
             jobs,
             indexes,
@@ -97,77 +109,120 @@ impl Transition<'_> {
             wall_ms,
             ..
         } = &mut *self.state;
-        let job = jobs.get_mut(retry.job_id).expect("it was looked up");
-        let before = &*job.settings.requirements;
-        let mut requirements = Requirements {
-            shapes: before
-                .shapes
-                .iter()
-                .map(|shape| replaced(shape, &retry.resources.unwrap_or_default()))
-                .collect(),
-            time_limit_ms: retry.time_limit_ms.unwrap_or(before.time_limit_ms),
-            ..before.clone()
-        };
-        if requirements == *before && retry.change.is_none() {
+        let job = jobs.get_mut(id).expect("it was looked up");
+
+        let current = &*job.settings.requirements;
+        let requirements = revised_requirements(current, retry);
+        if requirements == *current && retry.change.is_none() {
             return;
         }
+
+        // The history has counted an ended job's bytes, which are about to change.
+        history.set_free(*rules, id, job, false);
+        let holdings_before = byte_holdings(job);
+
         let mut former = FormerRevision {
             replaced_ms: *wall_ms,
-            resources: Some((*before.shape()).into()),
-            time_limit_ms: before.time_limit_ms,
+            resources: Some((*current.shape()).into()),
+            time_limit_ms: current.time_limit_ms,
             spec: Bytes::new(),
         };
-        // The history has counted an ended job's bytes, which are about to change.
-        history.set_free(*rules, retry.job_id, job, false);
-        let holdings = |job: &Job| Holdings {
-            job_bytes: owners::bytes_of(job),
-            ..Holdings::default()
-        };
-        let held = holdings(job);
         if let Some(change) = &retry.change {
-            requirements.constraints = change.constraints.iter().map(Into::into).collect();
-            former.spec = Bytes::copy_from_slice(job.text.spec());
-            job.text = Text::new(job.text.name(), &change.spec);
-            indexes.spec_bytes =
-                indexes.spec_bytes + change.spec.len() as u64 - former.spec.len() as u64;
-            // The former blobs stay, because running attempts may still fetch them.
-            for hash in new_blobs(job, change) {
-                blobs.take_up(&hash);
-                job.extra_mut().blobs.push(hash);
-            }
+            former.spec = replace_spec(job, change, indexes, blobs);
         }
-        // Resources can be changed any number of times: beyond the limit, the newest revision is amended.
-        if has_revisions && job.former_revisions().len() < limits::REVISIONS {
-            Arc::make_mut(job.extra_mut().revisions.get_or_insert_default()).push(former);
+        if keeps_revisions {
+            keep_revision(job, former);
         }
+
+        let owner = &job.settings.owner;
         indexes
             .owners
-            .change(&job.settings.owner, held, holdings(job));
+            .change(owner, holdings_before, byte_holdings(job));
+
         let settings = JobSettings {
             requirements: indexes.intern_requirements(requirements),
             ..JobSettings::clone(&job.settings)
         };
-        self.replace_settings(retry.job_id, settings);
-        self.touch(retry.job_id);
+        self.replace_settings(id, settings);
+        self.touch(id);
+    }
+}
+
+/// A job's requirements with the resources, time limit and constraints that a retry sets.
+fn revised_requirements(current: &Requirements, retry: &RetryTasks) -> Requirements {
+    let resources = retry.resources.unwrap_or_default();
+    let shapes = current
+        .shapes
+        .iter()
+        .map(|shape| replaced(shape, &resources));
+
+    let mut requirements = Requirements {
+        shapes: shapes.collect(),
+        time_limit_ms: retry.time_limit_ms.unwrap_or(current.time_limit_ms),
+        ..current.clone()
+    };
+    if let Some(change) = &retry.change {
+        requirements.constraints = change.constraints.iter().map(Into::into).collect();
+    }
+
+    requirements
+}
+
+/// Gives a job a new spec and the blobs that it refers to. Returns the former spec.
+fn replace_spec(
+    job: &mut Job,
+    change: &SpecChange,
+    indexes: &mut Indexes,
+    blobs: &mut Blobs,
+) -> Bytes {
+    let former_spec = Bytes::copy_from_slice(job.text.spec());
+    job.text = Text::new(job.text.name(), &change.spec);
+    indexes.spec_bytes += change.spec.len() as u64;
+    indexes.spec_bytes -= former_spec.len() as u64;
+
+    // The former blobs stay, because running attempts may still fetch them.
+    for hash in new_blobs(job, change) {
+        blobs.take_up(&hash);
+        job.extra_mut().blobs.push(hash);
+    }
+
+    former_spec
+}
+
+/// Adds to a job's former revisions, up to their limit. Beyond it, a change of resources amends the current revision.
+fn keep_revision(job: &mut Job, former: FormerRevision) {
+    if job.former_revisions().len() < limits::REVISIONS {
+        let revisions = job.extra_mut().revisions.get_or_insert_default();
+        Arc::make_mut(revisions).push(former);
+    }
+}
+
+/// The bytes that a job adds to its owner's holdings.
+fn byte_holdings(job: &Job) -> Holdings {
+    Holdings {
+        job_bytes: owners::bytes_of(job),
+        ..Holdings::default()
     }
 }
 
 /// Sets the time limit of the former revisions that still have running attempts; returns whether there are any.
 pub(super) fn limit_running_revisions(job: &mut Job, time_limit_ms: u64) -> bool {
-    let Some(revisions) = job
-        .extra
-        .as_deref_mut()
-        .and_then(|extra| extra.revisions.as_mut())
-    else {
+    let Some(extra) = job.extra.as_deref_mut() else {
         return false;
     };
-    let revisions = Arc::make_mut(revisions);
+    let Some(revisions) = extra.revisions.as_mut().map(Arc::make_mut) else {
+        return false;
+    };
+
     let mut found = false;
     for lease in job.records.values().filter_map(Record::lease) {
+        // The current revision's number lies beyond the list.
         if let Some(former) = revisions.get_mut(lease.revision as usize) {
-            (former.time_limit_ms, found) = (time_limit_ms, true);
+            former.time_limit_ms = time_limit_ms;
+            found = true;
         }
     }
+
     found
 }
 
@@ -175,23 +230,31 @@ fn blobs_of(job: &Job) -> &[Hash] {
     job.extra.as_deref().map_or(&[], |extra| &extra.blobs)
 }
 
+/// The blobs of a change that the job doesn't refer to yet.
 fn new_blobs(job: &Job, change: &SpecChange) -> BTreeSet<Hash> {
     let known: BTreeSet<&Hash> = blobs_of(job).iter().collect();
-    change
-        .blobs
-        .iter()
-        .filter_map(|hash| Hash::try_from(&hash[..]).ok())
+
+    valid_hashes(&change.blobs)
         .filter(|hash| !known.contains(hash))
         .collect()
 }
 
 /// The shape with each resource replaced that is not zero in `by`.
 fn replaced(shape: &Shape, by: &Resources) -> Shape {
-    let or = |new: u64, old: u64| if new == 0 { old } else { new };
-    Shape {
-        cpu_milli: or(by.cpu_milli, shape.cpu_milli),
-        memory_mib: or(by.memory_mib, shape.memory_mib),
-        scratch_gib: or(by.scratch_gib, shape.scratch_gib),
-        gpus: if by.gpus == 0 { shape.gpus } else { by.gpus },
+    let mut replaced = *shape;
+
+    if by.cpu_milli != 0 {
+        replaced.cpu_milli = by.cpu_milli;
     }
+    if by.memory_mib != 0 {
+        replaced.memory_mib = by.memory_mib;
+    }
+    if by.scratch_gib != 0 {
+        replaced.scratch_gib = by.scratch_gib;
+    }
+    if by.gpus != 0 {
+        replaced.gpus = by.gpus;
+    }
+
+    replaced
 }

@@ -5,47 +5,63 @@ use proto::{ErrorReason, internal::SetJob};
 use super::{Transition, revisions::limit_running_revisions};
 use crate::{
     Event, Outcome, Rejection, State,
-    job::{JobSettings, Phase, admit_max_cost, admit_time_limit},
+    job::{Job, JobSettings, Phase, admit_max_cost, admit_time_limit},
     limits,
     resources::requirements::Requirements,
+    state::indexes::Indexes,
 };
+
+/// A task that is queued again with more memory than its job asks for.
+struct GrownTask {
+    ordinal: u32,
+    memory_mib: u64,
+}
 
 impl State {
     pub(crate) fn admit_set_job(&self, set: &SetJob) -> Result<(), Rejection> {
-        if self.has_ended("job_id", set.job_id)? {
-            let message = format!("job {} has ended and can't be changed", set.job_id);
+        let id = set.job_id;
+        if self.has_ended("job_id", id)? {
+            let message = format!("job {id} has ended and can't be changed");
             return Err(Rejection::conflict(ErrorReason::JobEnded, message));
         }
-        if self.nodes_of(set.job_id) > 0 && set.max_running.max(set.max_failures) > Some(0) {
-            let field = if set.max_running > Some(0) {
-                "max_running"
-            } else {
-                "max_failures"
-            };
-            return Err(Rejection::invalid(
-                field,
-                "the nodes of a multi-node job start and stop together",
-            ));
+
+        let job = self.jobs.get(id).expect("it has not ended");
+        if job.settings.nodes() > 0 {
+            admit_multi_node_limits(set)?;
         }
-        if set.max_cost_nanos > Some(0) {
-            admit_max_cost(
-                self.jobs
-                    .get(set.job_id)
-                    .is_some_and(|job| job.settings.at_most_once),
-            )?;
+        if set.max_cost_nanos.is_some_and(|nanos| nanos > 0) {
+            admit_max_cost(job.settings.at_most_once)?;
         }
-        set.priority.map_or(Ok(()), |priority| {
-            Rejection::within("priority", priority, limits::PRIORITY)
-        })?;
-        let limits = [
-            ("time_limit", set.time_limit_ms),
-            ("queue_time_limit", set.queue_time_limit_ms),
-            ("total_time_limit", set.total_time_limit_ms),
-        ];
-        limits.into_iter().try_for_each(|(field, limit)| {
-            limit.map_or(Ok(()), |limit| admit_time_limit(field, limit))
-        })
+        if let Some(priority) = set.priority {
+            Rejection::within("priority", priority, limits::PRIORITY)?;
+        }
+
+        if let Some(limit_ms) = set.time_limit_ms {
+            admit_time_limit("time_limit", limit_ms)?;
+        }
+        if let Some(limit_ms) = set.queue_time_limit_ms {
+            admit_time_limit("queue_time_limit", limit_ms)?;
+        }
+        if let Some(limit_ms) = set.total_time_limit_ms {
+            admit_time_limit("total_time_limit", limit_ms)?;
+        }
+
+        Ok(())
     }
+}
+
+/// Refuses the limits on numbers of tasks, which a multi-node job can't have.
+fn admit_multi_node_limits(set: &SetJob) -> Result<(), Rejection> {
+    let message = "the nodes of a multi-node job start and stop together";
+
+    if set.max_running.is_some_and(|most| most > 0) {
+        return Err(Rejection::invalid("max_running", message));
+    }
+    if set.max_failures.is_some_and(|most| most > 0) {
+        return Err(Rejection::invalid("max_failures", message));
+    }
+
+    Ok(())
 }
 
 impl Transition<'_> {
@@ -58,47 +74,34 @@ impl Transition<'_> {
             .expect("it was looked up")
             .settings
             .clone();
-        let time_limit_ms = set
-            .time_limit_ms
-            .unwrap_or(before.requirements.time_limit_ms);
-        let requirements = self.state.indexes.intern_requirements(Requirements {
-            time_limit_ms,
-            ..Requirements::clone(&before.requirements)
-        });
-        let settings = JobSettings {
-            requirements,
-            priority: set.priority.unwrap_or(before.priority),
-            max_running: set.max_running.unwrap_or(before.max_running),
-            max_failures: set.max_failures.unwrap_or(before.max_failures),
-            queue_time_limit_ms: set
-                .queue_time_limit_ms
-                .unwrap_or(before.queue_time_limit_ms),
-            total_time_limit_ms: set
-                .total_time_limit_ms
-                .unwrap_or(before.total_time_limit_ms),
-            max_cost_nanos: set.max_cost_nanos.unwrap_or(before.max_cost_nanos),
-            ..JobSettings::clone(&before)
-        };
-        let limits_changed = (settings.queue_time_limit_ms, settings.total_time_limit_ms)
-            != (before.queue_time_limit_ms, before.total_time_limit_ms);
+        let settings = changed_settings(&before, set, &mut self.state.indexes);
+        let time_limit_ms = settings.requirements.time_limit_ms;
+        let changes_deadlines = settings.queue_time_limit_ms != before.queue_time_limit_ms
+            || settings.total_time_limit_ms != before.total_time_limit_ms;
+
         self.replace_settings(id, settings);
-        self.costly_jobs.extend(set.max_cost_nanos.map(|_| id));
-        let now_ms = self.state.time_ms;
+        if set.max_cost_nanos.is_some() {
+            self.costly_jobs.push(id);
+        }
+
         let job = self.state.jobs.get_mut(id).expect("it was looked up");
-        if limits_changed && job.released {
+        if changes_deadlines && job.released {
             // A job that had no such limit before starts counting now.
-            let since = job.extra.as_deref().and_then(|extra| extra.released_ms);
-            job.start_limits(since.unwrap_or(now_ms));
+            let since_ms = job.extra.as_deref().and_then(|extra| extra.released_ms);
+            job.start_limits(since_ms.unwrap_or(self.state.time_ms));
         }
-        let reaches_former = set
-            .time_limit_ms
-            .is_some_and(|limit_ms| limit_running_revisions(job, limit_ms));
-        if time_limit_ms != before.requirements.time_limit_ms || reaches_former {
-            self.events.push(Event::TimeLimitChanged {
-                job: id,
-                time_limit_ms,
-            });
+
+        if set.time_limit_ms.is_some() {
+            let changes_current = time_limit_ms != before.requirements.time_limit_ms;
+            let reaches_former = limit_running_revisions(job, time_limit_ms);
+            if changes_current || reaches_former {
+                self.events.push(Event::TimeLimitChanged {
+                    job: id,
+                    time_limit_ms,
+                });
+            }
         }
+
         self.touch(id);
         Outcome::Job(id)
     }
@@ -110,43 +113,79 @@ impl Transition<'_> {
         if *job.settings == settings {
             return;
         }
-        let grown: Vec<(u32, u64)> = job
-            .records
-            .iter()
-            .filter(|(_, record)| matches!(record.phase, Phase::Pending) && record.memory_mib > 0)
-            .map(|(ordinal, record)| (*ordinal, record.memory_mib))
-            .collect();
+
+        // The buckets follow from the settings, so the tasks leave them while the old settings still hold.
+        let grown = grown_tasks(job);
         indexes.set_ready(id, job, false);
-        for (ordinal, memory_mib) in &grown {
-            indexes.set_grown(id, job, *ordinal, *memory_mib, false);
+        for task in &grown {
+            indexes.set_grown(id, job, task.ordinal, task.memory_mib, false);
         }
-        let before = *job.settings.shape();
-        if *settings.shape() != before {
-            let leased: Vec<u32> = job
-                .records
-                .iter()
-                .filter(|(_, one)| one.lease().is_some())
-                .map(|(at, _)| *at)
-                .collect();
-            for ordinal in leased {
-                if let Some(lease) = job
-                    .records
-                    .get_mut(&ordinal)
-                    .and_then(|record| record.lease_mut())
-                {
-                    // The lease must release the resources that it took, not the new ones.
-                    lease.pinned.get_or_insert_with(|| Box::new(before));
-                }
-            }
+
+        if settings.shape() != job.settings.shape() {
+            pin_leases(job);
         }
+
         indexes.release_settings(&job.settings);
         job.settings = indexes.intern(settings);
         indexes.use_settings(&job.settings);
         indexes.note_replaced_settings();
-        for (ordinal, memory_mib) in grown {
-            indexes.set_grown(id, job, ordinal, memory_mib, true);
+
+        for task in &grown {
+            indexes.set_grown(id, job, task.ordinal, task.memory_mib, true);
         }
         // Settling updates the ready index, the deadlines and the counts.
         self.touch(id);
+    }
+}
+
+/// A job's settings with the fields that a command sets.
+fn changed_settings(before: &JobSettings, set: &SetJob, indexes: &mut Indexes) -> JobSettings {
+    let mut requirements = Requirements::clone(&before.requirements);
+    if let Some(time_limit_ms) = set.time_limit_ms {
+        requirements.time_limit_ms = time_limit_ms;
+    }
+
+    JobSettings {
+        requirements: indexes.intern_requirements(requirements),
+        priority: set.priority.unwrap_or(before.priority),
+        max_running: set.max_running.unwrap_or(before.max_running),
+        max_failures: set.max_failures.unwrap_or(before.max_failures),
+        queue_time_limit_ms: set
+            .queue_time_limit_ms
+            .unwrap_or(before.queue_time_limit_ms),
+        total_time_limit_ms: set
+            .total_time_limit_ms
+            .unwrap_or(before.total_time_limit_ms),
+        max_cost_nanos: set.max_cost_nanos.unwrap_or(before.max_cost_nanos),
+        ..before.clone()
+    }
+}
+
+fn grown_tasks(job: &Job) -> Vec<GrownTask> {
+    job.records
+        .iter()
+        .filter(|(_, record)| matches!(record.phase, Phase::Pending) && record.memory_mib > 0)
+        .map(|(ordinal, record)| GrownTask {
+            ordinal: *ordinal,
+            memory_mib: record.memory_mib,
+        })
+        .collect()
+}
+
+/// Writes a job's current shape into its leases that have none of their own. After the shape has changed, a lease must
+/// still release the resources that it took.
+fn pin_leases(job: &mut Job) {
+    let shape = *job.settings.shape();
+    let leased: Vec<u32> = job
+        .records
+        .iter()
+        .filter(|(_, record)| record.lease().is_some())
+        .map(|(ordinal, _)| *ordinal)
+        .collect();
+
+    for ordinal in leased {
+        let record = job.records.get_mut(&ordinal).expect("it was listed");
+        let lease = record.lease_mut().expect("it was listed for its lease");
+        lease.pinned.get_or_insert_with(|| Box::new(shape));
     }
 }

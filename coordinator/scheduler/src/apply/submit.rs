@@ -5,18 +5,20 @@ mod blobs;
 mod dependencies;
 
 pub(super) use admission::admit_labels;
+pub(super) use blobs::valid_hashes;
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use proto::{
-    internal::{JobSubmission, SubmitJobs, dependency::On},
+    internal::{Dependency, JobSubmission, SubmitJobs, dependency::On},
     template,
+    v1::{DependencyCondition, IndexRange},
 };
 
-use super::Transition;
+use super::{Transition, owner_of};
 use crate::{
-    Feature, Outcome,
+    Feature, Outcome, State,
     job::{
         Array, Counts, Edge, HasJobTerms, Indexed, Job, JobSettings, OptionalTime, RareFields,
         Runs, TaskPhase, Tasks, Text, backoff_of,
@@ -25,13 +27,205 @@ use crate::{
     submission::blobs::Hash,
 };
 
-/// The name with `{job}` filled in, the one placeholder that has a value for a whole job.
-fn name_of(asked: &str, job: u64, rules: u32) -> String {
-    let value = |name: &str| (name == "job").then(|| job.to_string());
-    let expanded = match rules {
-        rules if rules >= Feature::LiteralBraces.since() => template::expand(asked, value),
-        _ => template::expand_halving(asked, value),
+impl Transition<'_> {
+    pub fn submit(&mut self, submit: &SubmitJobs) -> Outcome {
+        let owner = self.state.indexes.owner(owner_of(&submit.request));
+        let jobs = self
+            .state
+            .jobs_in(submit)
+            .expect("the parts were looked at");
+
+        let first_id = self.state.jobs.len() + 1;
+        for job in jobs.iter() {
+            self.accept(owner.clone(), first_id, job);
+        }
+
+        // The blobs that held the submit's parts are no longer needed.
+        if self.state.has(Feature::MemoryLimit) {
+            for hash in valid_hashes(&submit.parts) {
+                self.state.blobs.expire_soon(hash, self.state.time_ms);
+            }
+        }
+
+        Outcome::Jobs {
+            first: first_id,
+            count: jobs.len() as u32,
+            duplicate: false,
+        }
+    }
+
+    /// Adds an admitted job under the next id, and evaluates its dependencies. `first_id` is the id of the first job
+    /// of the same submit.
+    pub(super) fn accept(&mut self, owner: Arc<str>, first_id: u64, submission: &JobSubmission) {
+        let id = self.state.jobs.len() + 1;
+        let settings = self.state.intern_submitted_settings(owner, submission);
+        let job = self
+            .state
+            .job_from_submission(id, first_id, settings, submission);
+        let count = job.tasks.count();
+        let starts_blocked = job.counts.blocked > 0;
+
+        for hash in valid_hashes(&submission.blobs) {
+            self.state.blobs.take_up(&hash);
+        }
+        self.state.insert_submitted_job(id, job);
+
+        // Jobs of the same submit come in order, so that what this one waits for is settled.
+        self.touch_range(id, 0, count);
+        self.settle();
+
+        self.weigh_dependencies(id);
+        if starts_blocked {
+            self.weigh_twins(id, 0, count);
+        }
+        self.settle();
+    }
+}
+
+impl State {
+    /// The settings of a submitted job, shared with all jobs that have the same.
+    fn intern_submitted_settings(
+        &mut self,
+        owner: Arc<str>,
+        submission: &JobSubmission,
+    ) -> Arc<JobSettings> {
+        let stored_queue = self.queues.get_key_value(queue_of(submission));
+        let (queue, _) = stored_queue.expect("its queue was looked up");
+        let requirements = self.indexes.intern_requirements(submission.requirements());
+        let (min_backoff_ms, max_backoff_ms) = backoff_of(submission);
+
+        self.indexes.intern(JobSettings {
+            min_backoff_ms,
+            max_backoff_ms,
+            ..submission.settings(owner, queue.clone(), requirements)
+        })
+    }
+
+    /// The record of a job that is submitted now. It is released unless it has a dependency or a start time.
+    fn job_from_submission(
+        &self,
+        id: u64,
+        first_id: u64,
+        settings: Arc<JobSettings>,
+        submission: &JobSubmission,
+    ) -> Job {
+        let index_count: u64 = submission.ranges.iter().map(IndexRange::count).sum();
+        let count = u32::try_from(index_count).expect("an array's size was looked at");
+
+        let mut counts = Counts::default();
+        let tasks = if waits_by_task(submission) {
+            counts.blocked = count;
+            Tasks::new(count, TaskPhase::Blocked)
+        } else {
+            counts.pending = count;
+            Tasks::new(count, TaskPhase::Pending)
+        };
+
+        let name = name_of(&submission.name, id, self.rules);
+        let mut job = Job {
+            // The spec is copied: a slice would keep the whole entry in memory.
+            text: Text::new(&name, &submission.spec),
+            settings,
+            tasks,
+            records: OrdMap::new(),
+            counts,
+            created_ms: self.wall_ms,
+            started_ms: OptionalTime::NONE,
+            ended_ms: OptionalTime::NONE,
+            ended_s: 0,
+            highest_attempt: 0,
+            runs: Runs::default(),
+            held: submission.hold,
+            released: submission.after.is_empty() && submission.not_before_ms.is_none(),
+            extra: rare_fields_of(submission, first_id),
+            indexed: Indexed::default(),
+        };
+
+        if job.released {
+            job.start_limits(self.time_ms);
+        }
+        job
+    }
+
+    /// Stores and indexes a new job, and updates which other jobs may move to the history.
+    fn insert_submitted_job(&mut self, id: u64, job: Job) {
+        let previous_newest = self.indexes.newest.get(&job.settings.owner).copied();
+        let awaited_by_task: Vec<u64> = job
+            .after()
+            .iter()
+            .filter(|edge| edge.is_by_task())
+            .map(|edge| edge.job)
+            .collect();
+
+        self.indexes.add_job(id, &job);
+        self.jobs.push(job);
+
+        // The owner's previous newest job may now move to the history; jobs that this job needs task by task may not.
+        if let Some(other) = previous_newest {
+            self.weigh_for_history(other);
+        }
+        for other in awaited_by_task {
+            self.weigh_for_history(other);
+        }
+    }
+}
+
+/// Whether a submitted job's tasks wait for single other tasks, and so start out blocked.
+fn waits_by_task(submission: &JobSubmission) -> bool {
+    let mut conditions = submission.after.iter().map(Dependency::condition);
+    submission.sequential || conditions.any(|condition| condition == DependencyCondition::Element)
+}
+
+/// The rare fields of a submitted job; `None` if it needs none of them.
+fn rare_fields_of(submission: &JobSubmission, first_id: u64) -> Option<Box<RareFields>> {
+    let has_ranges = submission.is_array || submission.nodes > 0;
+    let not_before_ms = submission.not_before_ms;
+    let blobs: Vec<Hash> = valid_hashes(&submission.blobs).collect();
+    let after: Vec<Edge> = submission
+        .after
+        .iter()
+        .map(|dependency| edge_of(dependency, first_id))
+        .collect();
+
+    if !has_ranges && not_before_ms.is_none() && blobs.is_empty() && after.is_empty() {
+        return None;
+    }
+
+    Some(Box::new(RareFields {
+        ranges: has_ranges.then(|| Array::new(submission.ranges.clone())),
+        after,
+        blobs,
+        not_before_ms,
+        ..RareFields::default()
+    }))
+}
+
+/// The edge of a dependency. A position within the submit counts from the job `first_id`.
+fn edge_of(dependency: &Dependency, first_id: u64) -> Edge {
+    let job = match dependency.on {
+        Some(On::JobId(id)) => id,
+        Some(On::Position(position)) => first_id + u64::from(position),
+        None => unreachable!("dependencies were looked at"),
     };
+
+    Edge {
+        job,
+        condition: dependency.condition(),
+        exit_codes: dependency.exit_codes.as_slice().into(),
+        met: false,
+    }
+}
+
+/// The name with `{job}` filled in, the one placeholder that has a value for a whole job. A name that can't be expanded
+/// stays as it is.
+fn name_of(asked: &str, job: u64, rules: u32) -> String {
+    let value_of = |placeholder: &str| (placeholder == "job").then(|| job.to_string());
+    let expanded = if rules >= Feature::LiteralBraces.since() {
+        template::expand(asked, value_of)
+    } else {
+        template::expand_halving(asked, value_of)
+    };
+
     expanded.unwrap_or_else(|_| asked.to_owned())
 }
 
@@ -40,152 +234,6 @@ fn queue_of(job: &JobSubmission) -> &str {
         DEFAULT
     } else {
         &job.queue
-    }
-}
-
-impl Transition<'_> {
-    pub fn submit(&mut self, submit: &SubmitJobs) -> Outcome {
-        let owner = submit.request.as_ref().map_or("", |request| &request.owner);
-        let owner = self.state.indexes.owner(owner);
-        let first = self.state.jobs.len() + 1;
-        let jobs = self
-            .state
-            .jobs_in(submit)
-            .expect("the parts were looked at");
-        for job in jobs.iter() {
-            self.accept(owner.clone(), first, job);
-        }
-        if self.state.has(Feature::MemoryLimit) {
-            for hash in submit
-                .parts
-                .iter()
-                .filter_map(|hash| Hash::try_from(&hash[..]).ok())
-            {
-                self.state.blobs.expire_soon(hash, self.state.time_ms);
-            }
-        }
-        let count = jobs.len() as u32;
-        Outcome::Jobs {
-            first,
-            count,
-            duplicate: false,
-        }
-    }
-
-    pub(super) fn accept(&mut self, owner: Arc<str>, first: u64, asked: &JobSubmission) {
-        let state = &mut *self.state;
-        let queue = state
-            .queues
-            .get_key_value(queue_of(asked))
-            .expect("its queue was looked up")
-            .0
-            .clone();
-        let (min_backoff_ms, max_backoff_ms) = backoff_of(asked);
-        let requirements = state.indexes.intern_requirements(asked.requirements());
-        let settings = JobSettings {
-            min_backoff_ms,
-            max_backoff_ms,
-            ..asked.settings(owner, queue, requirements)
-        };
-        let settings = state.indexes.intern(settings);
-        let count: u64 = asked.ranges.iter().map(proto::v1::IndexRange::count).sum();
-        let count = u32::try_from(count).expect("an array's size was looked at");
-        let edges: Vec<Edge> = asked
-            .after
-            .iter()
-            .map(|dependency| Edge {
-                job: match dependency.on {
-                    Some(On::JobId(id)) => id,
-                    Some(On::Position(position)) => first + u64::from(position),
-                    None => unreachable!("dependencies were looked at"),
-                },
-                condition: dependency.condition(),
-                exit_codes: dependency.exit_codes.as_slice().into(),
-                met: false,
-            })
-            .collect();
-        let blobs: Vec<Hash> = asked
-            .blobs
-            .iter()
-            .filter_map(|hash| Hash::try_from(&hash[..]).ok())
-            .collect();
-        for hash in &blobs {
-            state.blobs.take_up(hash);
-        }
-        // Tasks with a task-by-task dependency start out blocked.
-        let by_task = asked.sequential || edges.iter().any(Edge::is_by_task);
-        let (place, counts) = match by_task {
-            true => (
-                TaskPhase::Blocked,
-                Counts {
-                    blocked: count,
-                    ..Counts::default()
-                },
-            ),
-            false => (
-                TaskPhase::Pending,
-                Counts {
-                    pending: count,
-                    ..Counts::default()
-                },
-            ),
-        };
-        let ranges = (asked.is_array || asked.nodes > 0).then(|| Array::new(asked.ranges.clone()));
-        let not_before_ms = asked.not_before_ms;
-        let extra =
-            (ranges.is_some() || not_before_ms.is_some() || !edges.is_empty() || !blobs.is_empty())
-                .then(|| {
-                    Box::new(RareFields {
-                        ranges,
-                        after: edges,
-                        blobs,
-                        not_before_ms,
-                        ..RareFields::default()
-                    })
-                });
-        let id = state.jobs.len() + 1;
-        let mut job = Job {
-            // The spec is copied: a slice would keep the whole entry in memory.
-            text: Text::new(&name_of(&asked.name, id, state.rules), &asked.spec),
-            settings,
-            tasks: Tasks::new(count, place),
-            records: OrdMap::new(),
-            counts,
-            created_ms: state.wall_ms,
-            started_ms: OptionalTime::NONE,
-            ended_ms: OptionalTime::NONE,
-            ended_s: 0,
-            highest_attempt: 0,
-            runs: Runs::default(),
-            held: asked.hold,
-            released: asked.after.is_empty() && not_before_ms.is_none(),
-            extra,
-            indexed: Indexed::default(),
-        };
-        if job.released {
-            job.start_limits(state.time_ms);
-        }
-        let newest_before = state.indexes.newest.get(&job.settings.owner).copied();
-        let twins: Vec<u64> = job
-            .after()
-            .iter()
-            .filter(|edge| edge.is_by_task())
-            .map(|edge| edge.job)
-            .collect();
-        state.indexes.add_job(id, &job);
-        state.jobs.push(job);
-        // The owner's previous newest job may now move to the history; jobs that this job needs task by task may not.
-        for other in newest_before.into_iter().chain(twins) {
-            state.weigh_for_history(other);
-        }
-        self.touch_range(id, 0, count);
-        // Jobs of the same submit come in order, so that what this one waits for is settled.
-        self.settle();
-        self.weigh_dependencies(id);
-        if by_task {
-            self.weigh_twins(id, 0, count);
-        }
-        self.settle();
     }
 }
 

@@ -8,23 +8,35 @@ use proto::{
     internal::{JobSubmission, JobSubmissions, PutBlob, SubmitJobs},
 };
 
+use super::admission::admit_owner_name;
 use crate::{
-    Event, Feature, Outcome, Rejection, State, apply::Transition, limits,
-    retention::owners::Holdings, submission::blobs::Hash,
+    Event, Feature, Outcome, Rejection, State,
+    apply::Transition,
+    limits,
+    retention::owners::Holdings,
+    submission::blobs::{Blob, Hash},
 };
 
 impl State {
-    pub(in crate::apply) fn admit_stored(&self, blobs: &[Bytes]) -> Result<(), Rejection> {
-        for hash in blobs {
-            let known =
-                Hash::try_from(&hash[..]).is_ok_and(|hash| self.blobs.stored.contains_key(&hash));
-            if !known {
-                let message = "the job refers to a blob that isn't stored, or isn't any more";
-                return Err(Rejection::conflict(ErrorReason::BlobNotFound, message)
-                    .hint("upload it again: a blob that no job refers to is kept for an hour"));
-            }
+    /// Refuses a job that refers to a blob that isn't stored.
+    pub(in crate::apply) fn admit_stored(&self, hashes: &[Bytes]) -> Result<(), Rejection> {
+        if self.stores_all_blobs(hashes) {
+            return Ok(());
         }
-        Ok(())
+
+        let message = "the job refers to a blob that isn't stored, or isn't any more";
+        let hint = "upload it again: a blob that no job refers to is kept for an hour";
+        Err(Rejection::conflict(ErrorReason::BlobNotFound, message).hint(hint))
+    }
+
+    pub(in crate::apply) fn stores_all_blobs(&self, hashes: &[Bytes]) -> bool {
+        hashes.iter().all(|hash| self.stored_blob(hash).is_some())
+    }
+
+    /// The blob with this hash. A hash of the wrong length names none.
+    fn stored_blob(&self, hash: &[u8]) -> Option<&Blob> {
+        let hash = Hash::try_from(hash).ok()?;
+        self.blobs.stored.get(&hash)
     }
 
     /// The jobs of a submit; those of one that was too large for an entry are read from the blobs that hold its parts.
@@ -35,97 +47,101 @@ impl State {
         if submit.parts.is_empty() {
             return Ok(Cow::Borrowed(submit.jobs.as_slice()));
         }
+
         let mut jobs = Vec::new();
         for hash in &submit.parts {
-            let blob = Hash::try_from(&hash[..])
-                .ok()
-                .and_then(|hash| self.blobs.stored.get(&hash));
-            let Some(blob) = blob else {
-                let message = "a part of the request isn't stored, or isn't any more";
-                return Err(
-                    Rejection::conflict(ErrorReason::PartNotFound, message).hint("submit it again")
-                );
-            };
-            let part = JobSubmissions::decode(blob.data.clone())
-                .map_err(|_| Rejection::invalid("parts", "a part of the request can't be read"))?;
-            jobs.extend(part.jobs);
+            jobs.extend(self.read_submit_part(hash)?.jobs);
+
+            // The submit will be refused for its size, so the other parts needn't be read.
             if jobs.len() > limits::JOBS_IN_A_SUBMIT {
                 break;
             }
         }
+
         Ok(Cow::Owned(jobs))
+    }
+
+    fn read_submit_part(&self, hash: &[u8]) -> Result<JobSubmissions, Rejection> {
+        let Some(blob) = self.stored_blob(hash) else {
+            let message = "a part of the request isn't stored, or isn't any more";
+            let hint = "submit it again";
+            return Err(Rejection::conflict(ErrorReason::PartNotFound, message).hint(hint));
+        };
+
+        JobSubmissions::decode(blob.data.clone())
+            .map_err(|_| Rejection::invalid("parts", "a part of the request can't be read"))
     }
 
     pub(crate) fn admit_blob(&self, put: &PutBlob) -> Result<(), Rejection> {
         let length = put.data.len();
-        if length == 0 || length > limits::BLOB_BYTES {
-            let message = format!(
-                "the blob has {length} bytes, not 1 to {}",
-                limits::BLOB_BYTES
-            );
+        let most = limits::BLOB_BYTES;
+        if !(1..=most).contains(&length) {
+            let message = format!("the blob has {length} bytes, not 1 to {most}");
             return Err(Rejection::invalid("data", message).hint("cut it into chunks"));
         }
-        if put.owner.len() > limits::NAME_BYTES {
-            return Err(Rejection::invalid(
-                "owner",
-                format!("the owner's name has {} bytes", put.owner.len()),
-            ));
-        }
-        let is_stored = || {
-            self.blobs
-                .stored
-                .contains_key(blake3::hash(&put.data).as_bytes())
+        admit_owner_name(&put.owner)?;
+
+        let space = if self.has(Feature::OwnerShares) {
+            self.admit_share(&put.owner, holdings_of(put))
+        } else {
+            self.admit_blob_without_shares(length as u64)
         };
-        if self.has(Feature::OwnerShares) {
-            let admitted = self.admit_share(
-                &put.owner,
-                Holdings {
-                    blob_bytes: length as u64,
-                    ..Holdings::default()
-                },
-            );
-            return if admitted.is_err() && is_stored() {
-                Ok(())
-            } else {
-                admitted
-            };
+        let Err(no_space) = space else {
+            return Ok(());
+        };
+
+        // A blob that is stored already needs no space. This is checked last, because hashing takes time.
+        let hash = blake3::hash(&put.data);
+        if self.blobs.stored.contains_key(hash.as_bytes()) {
+            Ok(())
+        } else {
+            Err(no_space)
         }
-        if self.blobs.bytes + length as u64 > limits::BLOBS_BYTES && !is_stored() {
-            let message = format!(
-                "all blobs together take {} bytes of {}",
-                self.blobs.bytes,
-                limits::BLOBS_BYTES
-            );
-            return Err(
-                Rejection::exhausted(ErrorReason::BlobsFull, "data", message)
-                    .hint("put the data on S3 instead"),
-            );
+    }
+
+    /// Checks the grid-wide size of blobs, under rules that have no shares per owner.
+    fn admit_blob_without_shares(&self, length: u64) -> Result<(), Rejection> {
+        let stored = self.blobs.bytes;
+        let most = limits::BLOBS_BYTES;
+        if stored + length <= most {
+            return Ok(());
         }
-        Ok(())
+
+        let message = format!("all blobs together take {stored} bytes of {most}");
+        let hint = "put the data on S3 instead";
+        Err(Rejection::exhausted(ErrorReason::BlobsFull, "data", message).hint(hint))
     }
 }
 
 impl Transition<'_> {
+    /// Stores a blob, or extends its lifetime. It counts against the share of the owner who stored it first.
     pub fn put_blob(&mut self, put: &PutBlob) -> Outcome {
         let hash = *blake3::hash(&put.data).as_bytes();
-        let State {
-            blobs,
-            indexes,
-            time_ms,
-            ..
-        } = &mut *self.state;
-        let owner = indexes.owner(&put.owner);
-        if !blobs.stored.contains_key(&hash) {
+        let owner = self.state.indexes.owner(&put.owner);
+
+        let is_new = !self.state.blobs.stored.contains_key(&hash);
+        if is_new {
             self.events.push(Event::BlobStored { hash });
-            indexes.owners.add(
-                &owner,
-                Holdings {
-                    blob_bytes: put.data.len() as u64,
-                    ..Holdings::default()
-                },
-            );
+            self.state.indexes.owners.add(&owner, holdings_of(put));
         }
-        blobs.put(hash, &put.data, &owner, *time_ms);
+
+        let now_ms = self.state.time_ms;
+        self.state.blobs.put(hash, &put.data, &owner, now_ms);
         Outcome::Blob(hash)
     }
+}
+
+/// The amounts that a new blob adds to its owner's holdings.
+fn holdings_of(put: &PutBlob) -> Holdings {
+    Holdings {
+        blob_bytes: put.data.len() as u64,
+        ..Holdings::default()
+    }
+}
+
+/// The hashes of a command that have the right length.
+pub(in crate::apply) fn valid_hashes(hashes: &[Bytes]) -> impl Iterator<Item = Hash> {
+    hashes
+        .iter()
+        .filter_map(|hash| Hash::try_from(&hash[..]).ok())
 }

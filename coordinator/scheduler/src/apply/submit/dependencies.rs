@@ -8,60 +8,82 @@ use proto::{
 
 use crate::{Rejection, State, apply::dependencies::state_word, limits};
 
+/// The highest exit code of a process.
+const MAX_EXIT_CODE: u32 = 255;
+
 impl State {
+    /// Validates the dependencies of a job with this number of tasks. `earlier_sizes` has the task counts of the
+    /// submit's earlier jobs.
     pub(super) fn admit_dependencies(
         &self,
         job: &JobSubmission,
         tasks: u64,
-        sizes: &[u64],
+        earlier_sizes: &[u64],
     ) -> Result<(), Rejection> {
-        let position = sizes.len();
-        if job.after.len() > limits::DEPENDENCIES {
-            let message = format!(
-                "the job waits for {} others, {} at most",
-                job.after.len(),
-                limits::DEPENDENCIES
-            );
-            return Err(Rejection::invalid("after", message)
-                .hint("let a job in between wait for some of them"));
+        let count = job.after.len();
+        let most = limits::DEPENDENCIES;
+        if count > most {
+            let message = format!("the job waits for {count} others, {most} at most");
+            let hint = "let a job in between wait for some of them";
+            return Err(Rejection::invalid("after", message).hint(hint));
         }
+
         for dependency in &job.after {
-            if dependency.condition() == DependencyCondition::Unspecified {
-                return Err(Rejection::invalid(
-                    "after",
-                    "a dependency doesn't say on what: success, any end, failure, exit codes or element",
-                ));
-            }
-            admit_exit_codes(dependency)?;
-            let size = match dependency.on {
-                Some(On::JobId(id)) => match (self.jobs.get(id), self.jobs.gone(id)) {
-                    (Some(other), _) => u64::from(other.tasks.count()),
-                    (None, Some(gone)) => {
-                        admit_gone(id, gone.state, dependency)?;
-                        // The outcome of a job in the history applies to all tasks alike, so sizes don't matter.
-                        continue;
-                    }
-                    (None, None) => return Err(Rejection::job_not_found("after", id)),
-                },
-                Some(On::Position(other)) if (other as usize) < position => sizes[other as usize],
-                Some(On::Position(other)) => {
-                    let message = format!(
-                        "job {position} of the request can't wait for job {other}, which isn't before it"
-                    );
-                    return Err(Rejection::invalid("edges", message));
-                }
-                None => return Err(Rejection::invalid("after", "a dependency names no job")),
-            };
-            if dependency.condition() == DependencyCondition::Element && size != tasks {
+            admit_condition(dependency)?;
+            let awaited_size = self.admit_awaited_job(dependency, earlier_sizes)?;
+
+            if dependency.condition() == DependencyCondition::Element
+                && let Some(size) = awaited_size
+                && size != tasks
+            {
                 let message =
                     format!("an array of {tasks} tasks can't wait task by task for one of {size}");
-                return Err(
-                    Rejection::invalid("after", message).hint("make both arrays of one size")
-                );
+                let hint = "make both arrays of one size";
+                return Err(Rejection::invalid("after", message).hint(hint));
             }
         }
+
         Ok(())
     }
+
+    /// Finds the job that a dependency names, and returns its number of tasks. A job in the history gives `None`: its
+    /// outcome applies to all tasks alike, so its size doesn't matter.
+    fn admit_awaited_job(
+        &self,
+        dependency: &Dependency,
+        earlier_sizes: &[u64],
+    ) -> Result<Option<u64>, Rejection> {
+        let id = match dependency.on {
+            Some(On::JobId(id)) => id,
+            Some(On::Position(position)) => {
+                return size_of_earlier_job(position, earlier_sizes).map(Some);
+            }
+            None => return Err(Rejection::invalid("after", "a dependency names no job")),
+        };
+
+        if let Some(job) = self.jobs.get(id) {
+            return Ok(Some(u64::from(job.tasks.count())));
+        }
+
+        let Some(gone) = self.jobs.gone(id) else {
+            return Err(Rejection::job_not_found("after", id));
+        };
+        admit_gone(id, gone.state, dependency)?;
+        Ok(None)
+    }
+}
+
+/// The number of tasks of the job at a position in the same submit, which must come before the job that waits for it.
+fn size_of_earlier_job(position: u32, earlier_sizes: &[u64]) -> Result<u64, Rejection> {
+    if let Some(size) = earlier_sizes.get(position as usize) {
+        return Ok(*size);
+    }
+
+    let waiting = earlier_sizes.len();
+    let message = format!(
+        "job {waiting} of the request can't wait for job {position}, which isn't before it"
+    );
+    Err(Rejection::invalid("edges", message))
 }
 
 /// Refuses a task-by-task dependency on a job in the history unless it succeeded: only its overall outcome is known.
@@ -69,6 +91,7 @@ fn admit_gone(id: u64, state: JobState, dependency: &Dependency) -> Result<(), R
     if dependency.condition() != DependencyCondition::Element || state == JobState::Succeeded {
         return Ok(());
     }
+
     let message = format!(
         "job {id} {}, and has moved to the history: no task can wait for one of its tasks",
         state_word(state)
@@ -78,24 +101,34 @@ fn admit_gone(id: u64, state: JobState, dependency: &Dependency) -> Result<(), R
         .hint("wait for its success, failure or end as a whole"))
 }
 
-fn admit_exit_codes(dependency: &Dependency) -> Result<(), Rejection> {
-    let codes = &dependency.exit_codes;
-    if dependency.condition() != DependencyCondition::ExitCode {
-        return match codes.is_empty() {
-            true => Ok(()),
-            false => Err(Rejection::invalid(
-                "after",
-                "exit codes belong to a dependency on exit codes",
-            )),
-        };
-    }
-    if codes.is_empty() || codes.len() > limits::EXIT_CODES || codes.iter().any(|code| *code > 255)
-    {
-        let message = format!(
-            "a dependency on exit codes names 1 to {}, each from 0 to 255",
-            limits::EXIT_CODES
-        );
+/// Refuses a missing condition, and exit codes that don't fit the condition.
+fn admit_condition(dependency: &Dependency) -> Result<(), Rejection> {
+    let condition = dependency.condition();
+    if condition == DependencyCondition::Unspecified {
+        let message =
+            "a dependency doesn't say on what: success, any end, failure, exit codes or element";
         return Err(Rejection::invalid("after", message));
     }
+
+    if condition == DependencyCondition::ExitCode {
+        return admit_exit_codes(&dependency.exit_codes);
+    }
+
+    if !dependency.exit_codes.is_empty() {
+        let message = "exit codes belong to a dependency on exit codes";
+        return Err(Rejection::invalid("after", message));
+    }
+
     Ok(())
+}
+
+fn admit_exit_codes(codes: &[u32]) -> Result<(), Rejection> {
+    let most = limits::EXIT_CODES;
+    if (1..=most).contains(&codes.len()) && codes.iter().all(|code| *code <= MAX_EXIT_CODE) {
+        return Ok(());
+    }
+
+    let message =
+        format!("a dependency on exit codes names 1 to {most}, each from 0 to {MAX_EXIT_CODE}");
+    Err(Rejection::invalid("after", message))
 }
