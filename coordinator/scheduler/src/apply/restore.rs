@@ -57,71 +57,97 @@ impl State {
     pub fn reset_for_new_grid(&mut self, wall_ms: i64, given: HighestIds) -> Interrupted {
         let silent_s = wall_ms.saturating_sub(self.wall_ms).max(0) as u64 / 1_000;
         self.wall_ms = self.wall_ms.max(wall_ms);
-        let leased = self
-            .sessions
-            .values()
-            .flat_map(|session| session.holds.leases.iter());
-        let may_repeat = |job: &u64| {
-            self.jobs
-                .get(*job)
-                .is_some_and(|job| !job.settings.at_most_once)
-        };
-        let again = leased.filter(|(job, _)| may_repeat(job)).count() as u64;
-        let once = |state: &Self| -> u64 {
-            let jobs = state
-                .jobs
-                .iter()
-                .filter(|(_, job)| job.settings.at_most_once);
-            jobs.map(|(_, job)| u64::from(job.counts.failed)).sum()
-        };
-        let failed = once(self);
-        let mut transition = Transition::new(self);
-        if transition.state.has(Feature::Budgets) {
-            transition.meter();
-            transition.settle();
+
+        let again = self.count_repeatable_leases();
+        let failed_before = self.count_failed_at_most_once();
+        Transition::new(self).end_lost_grid();
+        let at_most_once = self.count_failed_at_most_once() - failed_before;
+
+        self.skip_job_ids(given.jobs, silent_s);
+        self.skip_session_ids(given.sessions);
+        self.next_machine = self.next_machine.saturating_add(MACHINES);
+
+        Interrupted {
+            again,
+            at_most_once,
         }
-        let sessions: Vec<u64> = transition.state.sessions.keys().copied().collect();
+    }
+
+    /// The number of leased tasks that may run again.
+    fn count_repeatable_leases(&self) -> u64 {
+        let sessions = self.sessions.values();
+        let leases = sessions.flat_map(|session| session.holds.leases.iter());
+
+        leases
+            .filter_map(|(id, _)| self.jobs.get(*id))
+            .filter(|job| !job.settings.at_most_once)
+            .count() as u64
+    }
+
+    /// The number of failed tasks among those that must not start twice.
+    fn count_failed_at_most_once(&self) -> u64 {
+        self.jobs
+            .iter()
+            .filter(|(_, job)| job.settings.at_most_once)
+            .map(|(_, job)| u64::from(job.counts.failed))
+            .sum()
+    }
+
+    /// Skips the job ids that the lost grid is known to have assigned, and those that it may have assigned in the
+    /// `silent_s` seconds since the last entry.
+    fn skip_job_ids(&mut self, highest_assigned: u64, silent_s: u64) {
+        let last = self.given().jobs;
+        let known = highest_assigned.saturating_sub(last).min(MAX_JOBS);
+        let for_silence = silent_s
+            .saturating_mul(SKIPPED_JOB_IDS_PER_SECOND)
+            .min(MAX_JOBS);
+
+        // A round first id makes the new grid's jobs easy to recognize.
+        let last_skipped = (last + known + for_silence + JOBS).next_multiple_of(JOBS);
+        self.jobs.skip(last_skipped - last);
+    }
+
+    /// Skips the session ids that the lost grid is known to have assigned, and [`SESSIONS`] more.
+    fn skip_session_ids(&mut self, highest_assigned: u64) {
+        let last = self.given().sessions;
+        let known = highest_assigned.saturating_sub(last).min(MAX_SESSIONS);
+
+        let nobody: Arc<str> = "".into();
+        let skipped = std::iter::repeat_n(nobody, (known + SESSIONS) as usize);
+        self.session_workers.extend(skipped);
+    }
+}
+
+impl Transition<'_> {
+    /// Ends all sessions, fails the jobs that must not start twice, and pauses all schedules. The events are dropped.
+    fn end_lost_grid(mut self) {
+        if self.state.has(Feature::Budgets) {
+            self.meter();
+            self.settle();
+        }
+
+        let sessions: Vec<u64> = self.state.sessions.keys().copied().collect();
         for session in sessions {
-            transition.end_session(
-                session,
-                SessionEnd::Expired("the grid was lost, and began anew".to_owned()),
-            );
-            transition.settle();
+            let end = SessionEnd::Expired("the grid was lost, and began anew".to_owned());
+            self.end_session(session, end);
+            self.settle();
         }
-        let unended = transition
+
+        // A task that is queued here may have run after the last known entry.
+        let at_most_once: Vec<u64> = self
             .state
             .jobs
             .iter()
-            .filter(|(_, job)| job.settings.at_most_once && !job.ended());
-        for id in unended.map(|(id, _)| id).collect::<Vec<_>>() {
-            // A task that is queued here may have run after the last known entry.
+            .filter(|(_, job)| job.settings.at_most_once && !job.ended())
+            .map(|(id, _)| id)
+            .collect();
+        for id in at_most_once {
             let reason = "the grid was lost: it may have started, and must not start twice";
-            transition.fail_rest(id, Cause::WorkerLost, reason.to_owned());
-            transition.settle();
+            self.fail_rest(id, Cause::WorkerLost, reason.to_owned());
+            self.settle();
         }
-        transition.pause_all_schedules();
-        drop(transition.finish());
-        let last = self.given();
-        let unused = JOBS
-            + silent_s
-                .saturating_mul(SKIPPED_JOB_IDS_PER_SECOND)
-                .min(MAX_JOBS);
-        // A round first id makes the new grid's jobs easy to recognize.
-        let first =
-            (last.jobs.max(given.jobs.min(last.jobs + MAX_JOBS)) + unused).next_multiple_of(JOBS);
-        self.jobs.skip(first - last.jobs);
-        let sessions = given
-            .sessions
-            .min(last.sessions + MAX_SESSIONS)
-            .saturating_sub(last.sessions)
-            + SESSIONS;
-        self.next_machine = self.next_machine.saturating_add(MACHINES);
-        let nobody: Arc<str> = "".into();
-        self.session_workers
-            .extend(std::iter::repeat_n(nobody, sessions as usize));
-        Interrupted {
-            again,
-            at_most_once: once(self) - failed,
-        }
+
+        self.pause_all_schedules();
+        drop(self.finish());
     }
 }

@@ -3,7 +3,7 @@
 
 use proto::{
     ErrorReason,
-    internal::{FireSchedule, state_schedules::Schedule},
+    internal::{FireSchedule, Refusal, state_schedules::Schedule},
 };
 
 use crate::{Code, Feature, Rejection, State, apply::Transition, submission::schedules::Admission};
@@ -18,41 +18,76 @@ impl Rejection {
 impl State {
     /// The passing refusal that a firing has to wait out, if there is one.
     pub fn passing_refusal(&self, schedule: &Schedule, fire: &FireSchedule) -> Option<Rejection> {
-        let is_missed = fire.missed_ms == fire.slot.as_ref().map(|slot| slot.time_ms);
-        if is_missed || fire.refusal.is_some() || !self.has(Feature::PatientSchedules) {
+        if !self.has(Feature::PatientSchedules) {
             return None;
         }
-        self.admit_run(schedule, fire)
-            .err()
-            .filter(Rejection::is_passing)
+
+        // A slot that was missed, or that the leader has refused, submits nothing.
+        let slot_ms = fire.slot.as_ref().map(|slot| slot.time_ms);
+        if fire.missed_ms == slot_ms || fire.refusal.is_some() {
+            return None;
+        }
+
+        match self.admit_run(schedule, fire) {
+            Err(rejection) if rejection.is_passing() => Some(rejection),
+            Err(_) | Ok(()) => None,
+        }
+    }
+
+    /// The reason why a firing's jobs are refused, by the leader or else by the rules.
+    pub(super) fn refusal_of_firing(
+        &self,
+        schedule: &Schedule,
+        fire: &FireSchedule,
+    ) -> Option<Refusal> {
+        if let Some(refusal) = &fire.refusal {
+            return Some(refusal.clone());
+        }
+
+        self.admit_run(schedule, fire).err().map(Refusal::from)
+    }
+
+    /// The overlap rule's verdict on a firing. A slot that has waited for its turn starts.
+    pub(super) fn admission_of_firing(
+        &self,
+        schedule: &Schedule,
+        fire: &FireSchedule,
+    ) -> Admission {
+        if fire.waited {
+            Admission::Start
+        } else {
+            self.admission(schedule)
+        }
     }
 
     /// Checks the jobs of a firing that starts a run or cancels one. A slot that only waits is checked when it starts.
-    pub(super) fn admit_run(
+    fn admit_run(&self, schedule: &Schedule, fire: &FireSchedule) -> Result<(), Rejection> {
+        match self.admission_of_firing(schedule, fire) {
+            Admission::Start => self.admit_jobs(&schedule.owner, &fire.jobs),
+            Admission::Replace if self.has(Feature::PatientSchedules) => {
+                self.admit_replacing_run(schedule, fire)
+            }
+            Admission::Replace | Admission::Wait | Admission::Skip(_) => Ok(()),
+        }
+    }
+
+    /// Checks the jobs of a run before the unfinished runs, if there are any, are cancelled for it.
+    fn admit_replacing_run(
         &self,
         schedule: &Schedule,
         fire: &FireSchedule,
     ) -> Result<(), Rejection> {
-        let admit = |state: &Self| state.admit_jobs(&schedule.owner, &fire.jobs);
-        match if fire.waited {
-            Admission::Start
-        } else {
-            self.admission(schedule)
-        } {
-            Admission::Start => admit(self),
-            Admission::Replace
-                if self.has(Feature::PatientSchedules)
-                    && !self.unfinished_runs(schedule).is_empty() =>
-            {
-                match admit(self) {
-                    // The run that is replaced may be what fills the queue.
-                    Err(full) if full.code == Code::ResourceExhausted => {
-                        admit(&self.without_runs(schedule.id))
-                    }
-                    admitted => admitted,
-                }
+        if self.unfinished_runs(schedule).is_empty() {
+            return Ok(());
+        }
+
+        match self.admit_jobs(&schedule.owner, &fire.jobs) {
+            // The run that is replaced may be what fills the queue.
+            Err(rejection) if rejection.code == Code::ResourceExhausted => {
+                let after_cancel = self.without_runs(schedule.id);
+                after_cancel.admit_jobs(&schedule.owner, &fire.jobs)
             }
-            Admission::Replace | Admission::Wait | Admission::Skip(_) => Ok(()),
+            result => result,
         }
     }
 
