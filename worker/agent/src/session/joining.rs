@@ -219,7 +219,7 @@ fn host_name() -> String {
 }
 
 /// Renews the certificate after two thirds of its lifetime, for as long as the process lives. Only certificates that a
-/// coordinator issued are renewed. If the certificate expires first, the worker authenticates with `grounds` again.
+/// coordinator issued are renewed. If the certificate expires first, the worker authenticates with `credentials` again.
 pub async fn keep_fresh(
     endpoints: Vec<String>,
     files: Files,
