@@ -3,10 +3,10 @@
 //! Namespaces, mounts and filters cost several times as much as a small process. So a sandbox is built once, as a [`Sandbox`],
 //! and holds one task after the other for as long as none leaves anything in it.
 
-mod cell;
 mod devices;
 mod firewall;
 mod init;
+mod instance;
 mod landlock;
 mod mounts;
 mod overlay;
@@ -24,9 +24,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(crate) use cell::{Occupant, Sandbox, Tenant, bound_capabilities};
 pub use devices::count_gpus;
 use firewall::Firewall;
+pub(crate) use instance::{Occupant, Sandbox, Tenant, bound_capabilities};
 pub use mounts::{TEMPORARY, mount_points};
 pub use overlay::probe_overlay;
 pub(crate) use seccomp::FakeRoot;
@@ -40,7 +40,7 @@ use crate::{
     system::removal::remove_tree,
 };
 
-/// A cell is removed when no task has used it for this long.
+/// A sandbox is removed when no task has used it for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parts of a sandbox that depend on the machine.
@@ -77,32 +77,28 @@ impl protocol::Sandbox {
     }
 }
 
-/// The cells that wait for a task.
+/// The sandboxes that wait for a task.
 #[derive(Default)]
 pub(crate) struct Sandboxes {
     idle: Mutex<Vec<(Arc<Sandbox>, Instant)>>,
-    /// The firewall, shared by the cells that need it, and removed with the last of them.
+    /// The firewall, shared by the sandboxes that need it, and removed with the last of them.
     firewall: Mutex<Weak<Firewall>>,
-    /// The directory of each fork server's overlay, which is removed after its cell.
+    /// The directory of each fork server's overlay, which is removed after its sandbox.
     server_overlays: Mutex<Vec<(Weak<Sandbox>, PathBuf)>>,
 }
 
 impl Sandboxes {
-    /// An empty cell. All signals must be blocked in the calling thread.
-    pub fn take(
-        &self,
-        sandbox: &protocol::Sandbox,
-        occupant: Occupant,
-    ) -> io::Result<Arc<Sandbox>> {
+    /// An empty sandbox. All signals must be blocked in the calling thread.
+    pub fn take(&self, spec: &protocol::Sandbox, occupant: Occupant) -> io::Result<Arc<Sandbox>> {
         while occupant.tenant == Tenant::Task
-            && let Some(cell) = self.take_idle(sandbox)
+            && let Some(sandbox) = self.take_idle(spec)
         {
-            if !cell.has_ended() {
-                return Ok(cell);
+            if !sandbox.has_ended() {
+                return Ok(sandbox);
             }
         }
-        let built = Sandbox::build(sandbox, &occupant, self.firewall(sandbox)?).map(Arc::new);
-        if occupant.shares_overlay(sandbox) {
+        let built = Sandbox::build(spec, &occupant, self.firewall(spec)?).map(Arc::new);
+        if occupant.shares_overlay(spec) {
             self.server_overlays().push((
                 built.as_ref().map(Arc::downgrade).unwrap_or_default(),
                 occupant.overlay,
@@ -111,56 +107,62 @@ impl Sandboxes {
         built
     }
 
-    /// Whether a task could get this sandbox now, without a new cell.
-    pub fn has_idle(&self, sandbox: &protocol::Sandbox) -> bool {
-        self.idle().iter().any(|(cell, _)| cell.spec() == sandbox)
+    /// Whether a task could get such a sandbox now, without building one.
+    pub fn has_idle(&self, spec: &protocol::Sandbox) -> bool {
+        self.idle()
+            .iter()
+            .any(|(sandbox, _)| sandbox.spec() == spec)
     }
 
-    /// Cells of other images stay for their own tasks.
-    fn take_idle(&self, sandbox: &protocol::Sandbox) -> Option<Arc<Sandbox>> {
+    /// Sandboxes of other images stay for their own tasks.
+    fn take_idle(&self, spec: &protocol::Sandbox) -> Option<Arc<Sandbox>> {
         let mut idle = self.idle();
-        let newest = idle.iter().rposition(|(cell, _)| cell.spec() == sandbox)?;
+        let newest = idle
+            .iter()
+            .rposition(|(sandbox, _)| sandbox.spec() == spec)?;
         Some(idle.remove(newest).0)
     }
 
-    /// Keeps the cell of a task that has ended, unless the next task could find something in it.
+    /// Keeps the sandbox of a task that has ended, unless the next task could find something in it.
     /// `overlay` is the task's `Spawn.overlay`.
-    pub fn give_back(&self, cell: Arc<Sandbox>, overlay: &Path) {
-        if cell
+    pub fn give_back(&self, sandbox: Arc<Sandbox>, overlay: &Path) {
+        if sandbox
             .server_overlay()
             .is_some_and(|lent| !lent.release(Some(overlay)))
         {
-            cell.kill();
-        } else if cell.tenant() == Tenant::Task && !cell.spec().is_of_one_task() && cell.is_clean()
+            sandbox.kill();
+        } else if sandbox.tenant() == Tenant::Task
+            && !sandbox.spec().is_of_one_task()
+            && sandbox.is_clean()
         {
-            self.idle().push((cell, Instant::now()));
+            self.idle().push((sandbox, Instant::now()));
         }
     }
 
-    /// Removes the cells that have waited too long, and the overlays of fork servers that have ended.
+    /// Removes the sandboxes that have waited too long, and the overlays of fork servers that have ended.
     pub fn expire(&self) {
         self.idle()
             .retain(|(_, since)| since.elapsed() < IDLE_TIMEOUT);
         let ended: Vec<_> = self
             .server_overlays()
-            .extract_if(.., |(cell, _)| cell.strong_count() == 0)
+            .extract_if(.., |(sandbox, _)| sandbox.strong_count() == 0)
             .collect();
         for (_, directory) in ended {
             // The next agent removes what is left.
             let _ = remove_tree(&directory);
         }
         // A server must not write between tasks, when no task's limit applies.
-        let cells: Vec<_> = self
+        let sandboxes: Vec<_> = self
             .server_overlays()
             .iter()
-            .filter_map(|(cell, _)| cell.upgrade())
+            .filter_map(|(sandbox, _)| sandbox.upgrade())
             .collect();
-        for cell in cells {
-            if cell
+        for sandbox in sandboxes {
+            if sandbox
                 .server_overlay()
                 .is_some_and(|overlay| overlay.claim() && !overlay.release(None))
             {
-                cell.kill();
+                sandbox.kill();
             }
         }
     }

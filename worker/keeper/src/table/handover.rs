@@ -115,7 +115,7 @@ impl ProcessTable {
             reaped: _,
         } = &main.running;
         let Confinement { sandbox, slot } = confinement;
-        handover.cells.extend(
+        handover.sandboxes.extend(
             sandbox
                 .as_ref()
                 .map(|sandbox| (sandbox.init_pid(), sandbox.save(passed))),
@@ -135,7 +135,7 @@ impl ProcessTable {
             stderr,
             input: input.as_ref().and_then(|input| input.save(passed)),
             cgroup: slot.as_ref().map(|slot| slot.save()),
-            cell: sandbox.as_ref().map(|sandbox| sandbox.init_pid()),
+            sandbox: sandbox.as_ref().map(|sandbox| sandbox.init_pid()),
             lent: self.servers.lent(pid).map(|lent| lent.save(passed)),
             disk: disk.as_deref().cloned(),
         })
@@ -175,7 +175,7 @@ impl ProcessTable {
             );
         }
         let sandboxes = handover
-            .cells
+            .sandboxes
             .into_iter()
             .map(|(init, saved)| Ok((init, Arc::new(Sandbox::restore(init, saved, files)?))));
         let sandboxes = sandboxes.collect::<io::Result<HashMap<_, _>>>()?;
@@ -199,7 +199,7 @@ impl ProcessTable {
                 .ok_or(io::ErrorKind::InvalidData)?;
             if let Some(task) = saved.running {
                 let sandbox = task
-                    .cell
+                    .sandbox
                     .map(|init| {
                         sandboxes
                             .get(&init)

@@ -1,4 +1,4 @@
-//! A cell across an upgrade. Its init keeps the namespaces; a new thread enters them, to make guests.
+//! A sandbox across an upgrade. Its init keeps the namespaces; a new thread enters them, to make guests.
 
 #![allow(unsafe_code)]
 
@@ -14,20 +14,20 @@ use rustix::process::{chroot, fchdir};
 
 use super::{Firewall, Init, STACK_LEN, Sandbox, Tenant, Work, checked, during, restrict};
 use crate::{
-    protocol::SavedCell,
+    protocol::SavedSandbox,
     start::spawn::Stack,
     system::signals,
     upgrade::{Inherited, InheritedDescriptors},
 };
 
 impl Sandbox {
-    /// The process id of the cell's init.
+    /// The process id of the sandbox's init.
     pub fn init_pid(&self) -> i32 {
         self.init.pid
     }
 
-    pub fn save(&self, passed: &mut InheritedDescriptors) -> SavedCell {
-        SavedCell {
+    pub fn save(&self, passed: &mut InheritedDescriptors) -> SavedSandbox {
+        SavedSandbox {
             sandbox: Some(self.sandbox.clone()),
             of_server: self.tenant == Tenant::Server,
             init_fd: passed.add(&self.init.pidfd),
@@ -38,8 +38,8 @@ impl Sandbox {
         }
     }
 
-    /// The cell of this init. Its tasks go on even if it can't be entered.
-    pub fn restore(pid: i32, saved: SavedCell, files: &Inherited) -> io::Result<Sandbox> {
+    /// The sandbox of this init. Its tasks go on even if it can't be entered.
+    pub fn restore(pid: i32, saved: SavedSandbox, files: &Inherited) -> io::Result<Sandbox> {
         let sandbox = saved.sandbox.unwrap_or_default();
         let tenant = if saved.of_server {
             Tenant::Server

@@ -31,17 +31,17 @@ use crate::{
 /// Bytes of the thread's stack.
 const STACK_LEN: usize = 256 << 10;
 
-/// The kind of occupant of a cell.
+/// The kind of occupant of a sandbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Tenant {
-    /// One task at a time: every process in the cell is that task's.
+    /// One task at a time: every process in the sandbox is that task's.
     #[default]
     Task,
     /// A fork server, with all the tasks that it makes.
     Server,
 }
 
-/// The task or fork server for which a cell is built.
+/// The task or fork server for which a sandbox is built.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Occupant {
     pub tenant: Tenant,
@@ -66,19 +66,19 @@ pub(crate) struct Sandbox {
     sandbox: protocol::Sandbox,
     tenant: Tenant,
     init: Init,
-    /// The probes for leftovers; none after an upgrade: such a cell is not used again.
+    /// The probes for leftovers; none after an upgrade: such a sandbox is not used again.
     traces: Option<Traces>,
     server_overlay: Option<ServerOverlay>,
     firewall: Option<Arc<Firewall>>,
-    /// Whether the cell has had a guest; such a cell is not used again.
+    /// Whether the sandbox has had a guest; such a sandbox is not used again.
     had_guest: AtomicBool,
-    /// An error: no thread could enter the cell after an upgrade, so nothing can be run in it.
+    /// An error: no thread could enter the sandbox after an upgrade, so nothing can be run in it.
     entered: io::Result<()>,
     work: mpsc::Sender<Work>,
 }
 
 impl Sandbox {
-    /// Builds a cell, which keeps the firewall in place until its last process is gone.
+    /// Builds a sandbox, which keeps the firewall in place until its last process is gone.
     pub(super) fn build(
         sandbox: &protocol::Sandbox,
         occupant: &Occupant,
@@ -119,18 +119,19 @@ impl Sandbox {
         })
     }
 
-    /// Runs a function on the cell's thread, so that the process which it makes is born inside.
+    /// Runs a function on the sandbox's thread, so that the process which it makes is born inside.
     pub fn run<T: Send + 'static>(&self, work: impl FnOnce(&mut Stack) -> T + Send + 'static) -> T {
         let (tell, done) = mpsc::sync_channel(1);
         self.begin(move |stack| drop(tell.send(work(stack))));
-        done.recv().expect("the thread lives as long as its cell")
+        done.recv()
+            .expect("the thread lives as long as its sandbox")
     }
 
     /// Like `run`, without waiting for the function.
     pub fn begin(&self, work: impl FnOnce(&mut Stack) + Send + 'static) {
         self.work
             .send(Box::new(work))
-            .expect("the thread lives as long as its cell");
+            .expect("the thread lives as long as its sandbox");
     }
 
     /// Must succeed before anything is run for a guest.
@@ -155,7 +156,7 @@ impl Sandbox {
         self.tenant
     }
 
-    /// The processes of the task with this tag that have lost their parents. In a cell they go to its init, not to the
+    /// The processes of the task with this tag that have lost their parents. In a sandbox they go to its init, not to the
     /// keeper.
     pub fn orphans(&self, tag: Option<TaskTag>) -> Vec<i32> {
         let mut orphans = self.init.children();
@@ -165,7 +166,7 @@ impl Sandbox {
         orphans
     }
 
-    /// Kills all processes in the cell at once, however fast they fork. The cell is of no further use.
+    /// Kills all processes in the sandbox at once, however fast they fork. The sandbox is of no further use.
     pub fn kill(&self) {
         self.init.kill_others();
     }
@@ -184,12 +185,12 @@ impl Sandbox {
         }
     }
 
-    /// Whether the cell's init has ended, and with it every other process.
+    /// Whether the sandbox's init has ended, and with it every other process.
     pub(super) fn has_ended(&self) -> bool {
         self.init.has_ended()
     }
 
-    /// Whether the cell is as it was built.
+    /// Whether the sandbox is as it was built.
     pub(super) fn is_clean(&self) -> bool {
         !self.init.was_killed()
             && self.init.children().is_empty()
@@ -197,7 +198,7 @@ impl Sandbox {
             && self.traces.as_ref().is_some_and(Traces::are_absent)
     }
 
-    /// Removes the cell, in a process that has no reaping thread.
+    /// Removes the sandbox, in a process that has no reaping thread.
     pub(super) fn reap(self) {
         self.init.reap();
     }
@@ -226,7 +227,7 @@ fn confine(sandbox: &protocol::Sandbox, occupant: &Occupant) -> io::Result<(Init
     Ok((init, traces))
 }
 
-/// Takes the rights of the calling thread, which is in the cell's namespaces.
+/// Takes the rights of the calling thread, which is in the sandbox's namespaces.
 fn restrict(sandbox: &protocol::Sandbox, tenant: Tenant) -> io::Result<()> {
     bound_capabilities().map_err(during("drop capabilities"))?;
     let mounted = sandbox
