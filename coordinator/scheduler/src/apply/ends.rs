@@ -139,47 +139,6 @@ impl Transition<'_> {
         Some(lease)
     }
 
-    /// Gives freed capacity to the leases that a session holds ahead of need, in the order of their grants, which is
-    /// the order in which the worker starts them.
-    pub(super) fn promote(&mut self, session_id: u64) {
-        let State {
-            jobs,
-            sessions,
-            queues,
-            time_ms,
-            half_life_ms,
-            ..
-        } = &mut *self.state;
-        let Some(session) = sessions.get_mut(&session_id) else {
-            return;
-        };
-        while let Some(&(granted, job_id, ordinal)) = session.holds.ahead.get_min() {
-            let job = jobs.get(job_id).expect("a lease is of a job");
-            let lease = job
-                .records
-                .get(&ordinal)
-                .and_then(|record| record.lease())
-                .expect("a lease has a record");
-            let shape = lease.shape(job.settings.shape());
-            if !shape.fits(&session.free()) {
-                return;
-            }
-            session.holds.ahead.remove(&(granted, job_id, ordinal));
-            session.holds.used.add(&shape);
-            let job = jobs.get_mut(job_id).expect("a lease is of a job");
-            let queue = queues
-                .get_mut(&job.settings.queue)
-                .expect("a job's queue exists");
-            queue.count_usage(*time_ms, *half_life_ms);
-            queue.count(&job.settings.owner, |load| load.used.add(&shape));
-            job.records
-                .get_mut(&ordinal)
-                .and_then(|record| record.lease_mut())
-                .expect("a lease has a record")
-                .ahead = false;
-        }
-    }
-
     /// Decides what the end of an attempt means for its task.
     pub(super) fn conclude(&mut self, mut ending: Ending) -> End {
         self.settle_eviction(&mut ending);

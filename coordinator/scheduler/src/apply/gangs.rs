@@ -1,6 +1,7 @@
 //! The start of a multi-node job: the grant of all its nodes at once, and the barrier that holds them until all are ready.
 
 mod admission;
+mod decision;
 mod ends;
 
 use core::net::IpAddr;

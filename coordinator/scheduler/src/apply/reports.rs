@@ -1,6 +1,8 @@
 //! Reports of sessions, numbered without gap: only the next number is applied, a higher one is a gap, and a lower one
 //! is a repeat, which is answered from state.
 
+mod ahead;
+
 use proto::{
     internal::WorkerReport,
     v1::{AttemptKey, Cause, Ended, Manifest, ReportItem, report_item::Item},
@@ -217,69 +219,6 @@ impl Transition<'_> {
             .push(Event::AttemptStarted { session, key: *key });
         self.touch_tasks(key.job_id, key.ordinal, 1);
         true
-    }
-
-    /// Accounts for the start of a task that was granted ahead. If no capacity is free, the task swaps with an
-    /// unstarted lease of the same shape that holds capacity; a task that runs at most once is never swapped out.
-    fn count_start(&mut self, session_id: u64, key: &AttemptKey) {
-        self.promote(session_id);
-        let State {
-            jobs,
-            sessions,
-            queues,
-            time_ms,
-            half_life_ms,
-            ..
-        } = &mut *self.state;
-        let session = sessions.get_mut(&session_id).expect("it was looked up");
-        let place = |jobs: &crate::job::Jobs, at: (u64, u32)| {
-            let job = jobs.get(at.0)?;
-            let lease = job.records.get(&at.1)?.lease()?;
-            let idle = !lease.ahead && lease.start_ms.is_none() && !job.settings.at_most_once;
-            Some((
-                lease.ahead,
-                idle,
-                lease.granted_index,
-                lease.shape(job.settings.shape()),
-            ))
-        };
-        let me = (key.job_id, key.ordinal);
-        let Some((true, _, granted, shape)) = place(jobs, me) else {
-            return;
-        };
-        let mut leases = session.holds.leases.iter().copied();
-        let overtaken = leases.find(|other| {
-            place(jobs, *other).is_some_and(|(_, idle, _, theirs)| idle && theirs == shape)
-        });
-        let Some(other) = overtaken else { return };
-        let Some((_, _, granted_other, _)) = place(jobs, other) else {
-            return;
-        };
-        session.holds.ahead.remove(&(granted, me.0, me.1));
-        session
-            .holds
-            .ahead
-            .insert((granted_other, other.0, other.1));
-        for (at, ahead) in [(me, false), (other, true)] {
-            let job = jobs.get_mut(at.0).expect("it was found");
-            let lease = job
-                .records
-                .get_mut(&at.1)
-                .and_then(|record| record.lease_mut())
-                .expect("it was found");
-            lease.ahead = ahead;
-            let queue = queues
-                .get_mut(&job.settings.queue)
-                .expect("a job's queue exists");
-            queue.count_usage(*time_ms, *half_life_ms);
-            queue.count(&job.settings.owner, |load| {
-                if ahead {
-                    load.used.subtract(&shape)
-                } else {
-                    load.used.add(&shape)
-                }
-            });
-        }
     }
 
     /// Requeues the task of an attempt that was returned unstarted. This costs an attempt number, but no retry.
