@@ -5,9 +5,12 @@
 
 use std::sync::Arc;
 
-use proto::internal::{DeclarePool, PoolDeclaration, SetPool};
+use proto::{
+    internal::{DeclarePool, PoolDeclaration, SetPool},
+    v1::{MachinePrice, SharedLimit},
+};
 
-use super::{Transition, submit::admit_labels};
+use super::{Transition, pools::admit_machine, submit::admit_labels};
 use crate::{
     Outcome, Rejection, State,
     resources::{
@@ -20,10 +23,13 @@ impl State {
     pub(crate) fn admit_declaration(&self, declare: &DeclarePool) -> Result<(), Rejection> {
         if let Some(declaration) = &declare.declaration {
             admit_labels(&declaration.labels)?;
-            super::pools::admit_machine(declaration.machine.as_ref())?;
+            admit_machine(declaration.machine.as_ref())?;
         }
-        self.declared_changes(declare)
-            .map_or(Ok(()), |set| self.admit_pool(&set))
+
+        match self.declared_changes(declare) {
+            Some(set) => self.admit_pool(&set),
+            None => Ok(()),
+        }
     }
 
     /// Whether this command would change the state.
@@ -35,118 +41,123 @@ impl State {
         }
     }
 
-    /// The settings that a declaration, or its withdrawal, changes now.
-    fn declared_changes(&self, DeclarePool { name, declaration }: &DeclarePool) -> Option<SetPool> {
-        let pool = self.pools.get(&**name);
-        let mut set = match (
-            pool,
-            pool.and_then(|pool| pool.declaration.as_deref()),
-            declaration,
-        ) {
-            (None, _, Some(new)) => {
-                let settings = difference(&Pool::new(), &PoolDeclaration::default(), new);
-                SetPool {
-                    create: true,
-                    max: Some(new.max),
-                    ..settings
-                }
-            }
-            // A pool that was made by hand keeps all its settings.
-            (Some(_), None, Some(_)) => SetPool::default(),
-            (Some(pool), Some(old), Some(new)) => difference(pool, old, new),
-            (Some(pool), Some(old), None) => withdrawal(pool, old)?,
-            (None, _, None) | (Some(_), None, None) => return None,
+    /// The settings that a declaration, or its withdrawal, changes now; `None` if a withdrawal has nothing to do.
+    fn declared_changes(&self, declare: &DeclarePool) -> Option<SetPool> {
+        let pool = self.pools.get(&*declare.name);
+        let mut set = match &declare.declaration {
+            Some(new) => changes_to_reach(pool, new),
+            None => withdrawal(pool?)?,
         };
+        set.name.clone_from(&declare.name);
+
         // A size that another pool has declared already is no change, and must not undo an operator's.
-        if let Some(limit) = &mut set.shared_limit
-            && self.pools_under(&limit.name).any(|other| {
-                other
-                    .declaration
-                    .as_ref()
-                    .and_then(|old| old.shared_limit.as_ref())
-                    == Some(limit)
-            })
-            && pool.is_none_or(|pool| pool.limit_name() != Some(&limit.name))
-        {
-            limit.max_cpus = None;
+        if let Some(limit) = &mut set.shared_limit {
+            let joins_limit = pool.and_then(Pool::limit_name) != Some(&limit.name);
+            if joins_limit && self.is_shared_limit_declared(limit) {
+                limit.max_cpus = None;
+            }
         }
-        Some(SetPool {
-            name: name.clone(),
-            ..set
-        })
+        Some(set)
+    }
+
+    /// Whether some pool under a shared limit has declared it with this size.
+    fn is_shared_limit_declared(&self, limit: &SharedLimit) -> bool {
+        self.pools_under(&limit.name)
+            .filter_map(|pool| pool.declaration.as_ref())
+            .any(|declaration| declaration.shared_limit.as_ref() == Some(limit))
+    }
+}
+
+/// The settings that a new declaration changes in a pool, or with which it creates the pool.
+fn changes_to_reach(pool: Option<&Pool>, new: &PoolDeclaration) -> SetPool {
+    let Some(pool) = pool else {
+        let settings = difference(&Pool::new(), &PoolDeclaration::default(), new);
+        return SetPool {
+            create: true,
+            max: Some(new.max),
+            ..settings
+        };
+    };
+
+    match &pool.declaration {
+        Some(old) => difference(pool, old, new),
+        // A pool that was made by hand keeps all its settings.
+        None => SetPool::default(),
     }
 }
 
 /// The settings in which two declarations differ.
 fn difference(pool: &Pool, old: &PoolDeclaration, new: &PoolDeclaration) -> SetPool {
-    let mut min = changed(old.min, new.min);
-    let mut max = changed(old.max, new.max);
-    if min.unwrap_or(pool.min) > max.unwrap_or(pool.max) {
-        // The new bound contradicts one that was set by hand.
-        (min, max) = (Some(new.min), Some(new.max));
-    }
-    let groups = match old.groups == new.groups {
-        true => Vec::new(),
-        false => new
-            .groups
-            .iter()
-            .cloned()
-            .chain(other_groups(pool, old).filter(|name| !new.groups.contains(name)))
-            .collect(),
-    };
-    let dropped = old
-        .prices
-        .iter()
-        .filter(|price| !new.prices.contains(price));
-    let idle_ms = changed(old.idle_ms, new.idle_ms);
-    SetPool {
-        min,
-        max,
-        groups,
-        idle_ms: idle_ms.flatten(),
-        auto_idle: idle_ms == Some(None),
-        boot_ms: changed(old.boot_ms, new.boot_ms).flatten(),
-        backlog_ms: changed(old.backlog_ms, new.backlog_ms)
-            .map(|backlog_ms| backlog_ms.unwrap_or(BACKLOG_MS)),
+    let mut set = SetPool {
+        min: changed(old.min, new.min),
+        max: changed(old.max, new.max),
         metrics: changed(old.metrics, new.metrics),
-        prices: new
-            .prices
-            .iter()
-            .filter(|price| !old.prices.contains(price))
-            .cloned()
-            .collect(),
-        // A price that is no longer declared stays, unless a fetched one can take its place.
-        removed_prices: if new.auto_prices {
-            dropped.map(|price| price.instance_type.clone()).collect()
-        } else {
-            Vec::new()
-        },
         auto_prices: changed(old.auto_prices, new.auto_prices),
-        shared_limit: changed(&old.shared_limit, &new.shared_limit)
-            .map(|limit| limit.clone().unwrap_or_default()),
+        prices: prices_only_in(new, old).cloned().collect(),
         ..SetPool::default()
+    };
+
+    // If a new bound contradicts one that was set by hand, both become as declared.
+    if set.min.unwrap_or(pool.min) > set.max.unwrap_or(pool.max) {
+        set.min = Some(new.min);
+        set.max = Some(new.max);
     }
+
+    if old.groups != new.groups {
+        set.groups.clone_from(&new.groups);
+        let kept = other_groups(pool, old).filter(|name| !new.groups.contains(name));
+        set.groups.extend(kept);
+    }
+
+    if old.idle_ms != new.idle_ms {
+        set.idle_ms = new.idle_ms;
+        set.auto_idle = new.idle_ms.is_none();
+    }
+    if old.boot_ms != new.boot_ms {
+        set.boot_ms = new.boot_ms;
+    }
+    if old.backlog_ms != new.backlog_ms {
+        set.backlog_ms = Some(new.backlog_ms.unwrap_or(BACKLOG_MS));
+    }
+    if old.shared_limit != new.shared_limit {
+        set.shared_limit = Some(new.shared_limit.clone().unwrap_or_default());
+    }
+
+    // A price that is no longer declared stays, unless a fetched one can take its place.
+    if new.auto_prices {
+        let dropped = prices_only_in(old, new);
+        set.removed_prices = dropped.map(|price| price.instance_type.clone()).collect();
+    }
+    set
 }
 
-/// The next step in removing what was declared; `None` while the pool waits for its last machines.
-fn withdrawal(pool: &Pool, old: &PoolDeclaration) -> Option<SetPool> {
-    if other_groups(pool, old).next().is_some() {
-        Some(SetPool {
-            groups: other_groups(pool, old).collect(),
-            ..SetPool::default()
-        })
+/// The prices of one declaration that the other lacks, or has with another amount.
+fn prices_only_in<'d>(
+    one: &'d PoolDeclaration,
+    other: &PoolDeclaration,
+) -> impl Iterator<Item = &'d MachinePrice> {
+    one.prices
+        .iter()
+        .filter(|price| !other.prices.contains(price))
+}
+
+/// The next step in removing what was declared; `None` if nothing was, or while the pool waits for its last machines.
+fn withdrawal(pool: &Pool) -> Option<SetPool> {
+    let declared = pool.declaration.as_ref()?;
+    let groups: Vec<String> = other_groups(pool, declared).collect();
+
+    let mut set = SetPool::default();
+    if !groups.is_empty() {
+        set.groups = groups;
     } else if pool.machines.is_empty() {
-        Some(SetPool {
-            removed: true,
-            ..SetPool::default()
-        })
+        set.removed = true;
+    } else if pool.max > 0 {
+        set.min = Some(0);
+        set.max = Some(0);
     } else {
-        (pool.max > 0).then(|| SetPool {
-            min: Some(0),
-            max: Some(0),
-            ..SetPool::default()
-        })
+        return None;
     }
+    Some(set)
 }
 
 /// The groups that an operator has added to the declared ones.
@@ -160,56 +171,63 @@ fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
 }
 
 impl Transition<'_> {
+    /// Applies a pool's new declaration, or the next step of its withdrawal, and remembers what is declared now.
     pub fn declare_pool(&mut self, declare: &DeclarePool) -> Outcome {
         let Some(set) = self.state.declared_changes(declare) else {
             return Outcome::Nothing;
         };
+
         let outcome = self.set_pool(&set);
         let Some(pool) = self.state.pools.get_mut(&*declare.name) else {
             return outcome;
         };
-        pool.accepts_create |= set.create;
+        if set.create {
+            pool.accepts_create = true;
+        }
+
         let old = pool.declaration.take();
-        pool.declaration = match &declare.declaration {
-            Some(new) => {
-                expect_workers(pool, old.as_deref(), new);
-                Some(Arc::new(new.clone()))
-            }
-            // The pool goes on with its other groups.
-            None if !set.groups.is_empty() => None,
-            // With these bounds, a declaration that returns differs from the last one and reopens the pool.
-            None => old.map(|old| {
-                Arc::new(PoolDeclaration {
-                    min: 0,
-                    max: 0,
-                    ..(*old).clone()
-                })
-            }),
-        };
-        pool.accepts_create &= pool.declaration.is_some();
+        if let Some(new) = &declare.declaration {
+            expect_workers(pool, old.as_deref(), new);
+            pool.declaration = Some(Arc::new(new.clone()));
+        } else if set.groups.is_empty() {
+            // The pool is being emptied. A declaration that returns must differ from the last one, to reopen the pool.
+            pool.declaration = old.as_deref().map(without_machines).map(Arc::new);
+        }
+
+        // A pool that goes on with an operator's groups is an ordinary pool from now on.
+        if pool.declaration.is_none() {
+            pool.accepts_create = false;
+        }
         outcome
+    }
+}
+
+fn without_machines(declaration: &PoolDeclaration) -> PoolDeclaration {
+    PoolDeclaration {
+        min: 0,
+        max: 0,
+        ..declaration.clone()
     }
 }
 
 /// Tells the declared groups what their next workers will be like. What a group has learned from a real worker is more
 /// exact, and stays unless the declared machine has changed.
 fn expect_workers(pool: &mut Pool, old: Option<&PoolDeclaration>, new: &PoolDeclaration) {
-    let is_changed = old.is_some_and(|old| old.machine != new.machine || old.labels != new.labels);
-    for group in pool
-        .groups
-        .iter_mut()
-        .filter(|group| new.groups.iter().any(|name| **name == *group.name))
-    {
-        if is_changed || group.machine.is_none() {
+    let has_changed = old.is_some_and(|old| old.machine != new.machine || old.labels != new.labels);
+    let instance_type = new.labels.get(TYPE_LABEL).map_or("", String::as_str);
+
+    for group in &mut pool.groups {
+        let is_declared = new.groups.iter().any(|name| **name == *group.name);
+        if !is_declared {
+            continue;
+        }
+
+        if has_changed || group.machine.is_none() {
             group.machine = new.machine.as_ref().map(Shape::from);
         }
-        if is_changed || group.labels.is_empty() {
+        if has_changed || group.labels.is_empty() {
             group.labels = Arc::new(new.labels.clone());
-            group.instance_type = new
-                .labels
-                .get(TYPE_LABEL)
-                .map(|name| name.as_str().into())
-                .unwrap_or_default();
+            group.instance_type = instance_type.into();
         }
     }
 }

@@ -4,7 +4,7 @@ mod machines;
 mod prices;
 mod shared_limits;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use proto::{
     ErrorReason,
@@ -22,6 +22,9 @@ use crate::{
         shape::Shape,
     },
 };
+
+/// The most characters of an unknown pool's name that a message repeats.
+const MAX_SHOWN_CHARS: usize = 40;
 
 /// Whether a command sets what the first rules with pools don't know.
 pub(super) fn has_newer_fields(set: &SetPool) -> bool {
@@ -52,99 +55,146 @@ fn is_name(name: &str) -> bool {
 
 impl State {
     pub(crate) fn admit_pool(&self, set: &SetPool) -> Result<(), Rejection> {
-        set.shared_limit
-            .iter()
-            .try_for_each(|limit| self.admit_shared_limit(limit))?;
-        let name = &*set.name;
-        let known = self.pools.get(&*set.name);
-        let Some(known) = known else {
-            if !set.create {
-                let message = format!(
-                    "there is no pool `{}`",
-                    name.chars().take(40).collect::<String>()
-                );
-                return Err(Rejection::new(
-                    Code::NotFound,
-                    ErrorReason::PoolNotFound,
-                    "name",
-                    message,
-                )
-                .hint("list them with `millgrid pool ls`"));
-            }
-            admit_name(name)?;
-            if name.len() > limits::POOL_NAME_BYTES {
-                return Err(Rejection::invalid(
-                    "name",
-                    format!("it has more than {} letters", limits::POOL_NAME_BYTES),
-                ));
-            }
-            if self.pools.len() >= limits::POOLS {
-                let message = format!("there are {} pools, which is the limit", self.pools.len());
-                return Err(
-                    Rejection::exhausted(ErrorReason::TooManyPools, "name", message)
-                        .hint("delete one that isn't used"),
-                );
-            }
-            if set.max.is_none() {
-                return Err(
-                    Rejection::invalid("max", "a new pool needs a maximum").hint("e.g. `--max 10`")
-                );
-            }
-            if set.machine.is_none() && set.groups.is_empty() {
-                return Err(Rejection::invalid(
-                    "machine",
-                    "a new pool needs the size of its machines, or their group",
-                )
-                .hint("e.g. `--cpus 8 --mem 32G`, or `--group NAME` with an Auto Scaling group"));
-            }
-            self.admit_groups(set)?;
-            return admit_terms(set, &Pool::new());
-        };
-        if set.create && !known.accepts_create {
+        if let Some(limit) = &set.shared_limit {
+            self.admit_shared_limit(limit)?;
+        }
+
+        match self.pools.get(&*set.name) {
+            Some(pool) => self.admit_pool_change(set, pool),
+            None if set.create => self.admit_new_pool(set),
+            None => Err(pool_not_found(&set.name)),
+        }
+    }
+
+    fn admit_new_pool(&self, set: &SetPool) -> Result<(), Rejection> {
+        admit_name(&set.name)?;
+        if set.name.len() > limits::POOL_NAME_BYTES {
+            let message = format!("it has more than {} letters", limits::POOL_NAME_BYTES);
+            return Err(Rejection::invalid("name", message));
+        }
+
+        if self.pools.len() >= limits::POOLS {
+            let message = format!("there are {} pools, which is the limit", self.pools.len());
+            return Err(too_many_pools(message).hint("delete one that isn't used"));
+        }
+
+        if set.max.is_none() {
+            let message = "a new pool needs a maximum";
+            return Err(Rejection::invalid("max", message).hint("e.g. `--max 10`"));
+        }
+        if set.machine.is_none() && set.groups.is_empty() {
+            let message = "a new pool needs the size of its machines, or their group";
+            let hint = "e.g. `--cpus 8 --mem 32G`, or `--group NAME` with an Auto Scaling group";
+            return Err(Rejection::invalid("machine", message).hint(hint));
+        }
+
+        self.admit_pool_settings(set, &Pool::new())
+    }
+
+    fn admit_pool_change(&self, set: &SetPool, pool: &Pool) -> Result<(), Rejection> {
+        let name = &set.name;
+        if set.create && !pool.accepts_create {
             let message = format!("there is a pool `{name}` already");
-            return Err(Rejection::new(
-                Code::AlreadyExists,
-                ErrorReason::PoolExists,
-                "name",
-                message,
-            )
-            .hint(format!("change it with `millgrid pool set {name}`")));
+            let hint = format!("change it with `millgrid pool set {name}`");
+            let reason = ErrorReason::PoolExists;
+            return Err(Rejection::new(Code::AlreadyExists, reason, "name", message).hint(hint));
         }
-        if set.removed && !known.machines.is_empty() {
-            let message = format!("pool `{name}` has {} machines", known.machines.len());
-            return Err(
-                Rejection::conflict(ErrorReason::PoolNotEmpty, message).hint(format!(
-                    "`millgrid pool set {name} --min 0 --max 0` stops them when they are idle"
-                )),
-            );
+
+        if set.removed {
+            self.admit_pool_deletion(name, pool)?;
         }
-        if set.removed && !known.stopped.is_empty() && self.deleted_pools.len() >= limits::POOLS {
-            let message = format!(
-                "the machines of {} deleted pools are still being stopped",
-                limits::POOLS
-            );
-            return Err(
-                Rejection::exhausted(ErrorReason::TooManyPools, "name", message)
-                    .hint("try again in three minutes"),
-            );
+        self.admit_pool_settings(set, pool)
+    }
+
+    fn admit_pool_deletion(&self, name: &str, pool: &Pool) -> Result<(), Rejection> {
+        if !pool.machines.is_empty() {
+            let message = format!("pool `{name}` has {} machines", pool.machines.len());
+            let hint =
+                format!("`millgrid pool set {name} --min 0 --max 0` stops them when they are idle");
+            return Err(Rejection::conflict(ErrorReason::PoolNotEmpty, message).hint(hint));
         }
-        self.admit_groups(set)?;
-        admit_terms(set, known)
+
+        // A deleted pool is kept until its stops are confirmed.
+        let most = limits::POOLS;
+        if !pool.stopped.is_empty() && self.deleted_pools.len() >= most {
+            let message = format!("the machines of {most} deleted pools are still being stopped");
+            return Err(too_many_pools(message).hint("try again in three minutes"));
+        }
+        Ok(())
+    }
+
+    /// Refuses settings that are invalid, by themselves or on top of those that the pool has `before`.
+    fn admit_pool_settings(&self, set: &SetPool, before: &Pool) -> Result<(), Rejection> {
+        admit_list_lengths(set)?;
+        self.admit_pool_price_count(set, before)?;
+        admit_names(set)?;
+        self.admit_unshared_groups(set)?;
+
+        admit_bounds(set, before)?;
+        admit_machine(set.machine.as_ref())?;
+        admit_durations(set)?;
+        admit_pool_labels(&set.labels)?;
+
+        let mut after = before.clone();
+        after.set(set);
+        admit_labels(&after.labels)?;
+        admit_mode(&after)
+    }
+
+    /// Refuses prices that would leave a pool with too many. Before [`Feature::PriceChanges`], a changed price counts as
+    /// another one.
+    fn admit_pool_price_count(&self, set: &SetPool, before: &Pool) -> Result<(), Rejection> {
+        let added = if self.has(Feature::PriceChanges) {
+            let types = set.prices.iter().map(|price| &*price.instance_type);
+            types
+                .filter(|name| !before.prices.contains_key(*name))
+                .count()
+        } else {
+            set.prices.len()
+        };
+
+        if before.prices.len() + added > limits::PRICES {
+            let message = format!("a pool has at most {} of them", limits::PRICES);
+            return Err(Rejection::invalid("prices", message));
+        }
+        Ok(())
+    }
+
+    /// Refuses a group that is named twice, or that belongs to another pool.
+    fn admit_unshared_groups(&self, set: &SetPool) -> Result<(), Rejection> {
+        let groups = &set.groups;
+        for (position, group) in groups.iter().enumerate() {
+            if groups[..position].contains(group) {
+                let message = format!("`{group}` is named twice");
+                return Err(Rejection::invalid("groups", message));
+            }
+        }
+
+        for (pool_name, pool) in &self.pools {
+            if **pool_name == *set.name {
+                continue;
+            }
+            if let Some(group) = groups.iter().find(|group| pool.group(group).is_some()) {
+                let message = format!("group `{group}` belongs to pool `{pool_name}`");
+                return Err(Rejection::conflict(ErrorReason::GroupInUse, message)
+                    .hint("a group serves one pool"));
+            }
+        }
+        Ok(())
     }
 
     /// Expects the label `results` of each group's next worker, so that a job that needs it can start a machine in a pool
     /// that was empty during the upgrade. If that worker lacks the label, the group learns so when it joins.
     pub(crate) fn expect_upgraded_workers(&mut self) {
-        for name in self.pools.keys().cloned().collect::<Vec<_>>() {
-            let groups = self
-                .pools
-                .get_mut(&name)
-                .expect("it was listed")
-                .groups
-                .iter_mut();
-            for group in groups.filter(|group| !group.labels.is_empty()) {
-                Arc::make_mut(&mut group.labels)
-                    .insert(proto::results::LABEL.to_owned(), "on".to_owned());
+        let names: Vec<Arc<str>> = self.pools.keys().cloned().collect();
+
+        for name in names {
+            for group in &mut self.pools[&name].groups {
+                // A group without labels is assumed to have every feature already.
+                if !group.labels.is_empty() {
+                    let labels = Arc::make_mut(&mut group.labels);
+                    labels.insert(proto::results::LABEL.to_owned(), "on".to_owned());
+                }
             }
         }
     }
@@ -158,175 +208,164 @@ impl State {
         descriptor
     }
 
-    fn admit_groups(&self, set: &SetPool) -> Result<(), Rejection> {
-        let groups = &set.groups;
-        let prices = &set.prices;
-        if groups.len() > limits::GROUPS
-            || prices.len().max(set.removed_prices.len()) > limits::PRICES
-        {
-            let message = format!(
-                "a pool has at most {} groups, and {} prices",
-                limits::GROUPS,
-                limits::PRICES
-            );
-            return Err(Rejection::invalid("groups", message));
+    fn create_or_change_pool(&mut self, set: &SetPool) {
+        let name = set.name.as_str();
+        let deleted = self.deleted_pools.remove(name);
+
+        // A new pool takes over the stops of a deleted one with its name.
+        let pool = self.pools.entry(name.into()).or_insert_with(|| Pool {
+            stopped: deleted.map(|deleted| deleted.stopped).unwrap_or_default(),
+            ..Pool::by_rules(self.rules)
+        });
+        pool.set(set);
+
+        if let Some(limit) = &set.shared_limit {
+            self.share_limit(name, limit);
         }
-        let known = self.pools.get(&*set.name).map(|pool| &pool.prices);
-        let is_known = |name: &str| {
-            self.has(Feature::PriceChanges) && known.is_some_and(|known| known.contains_key(name))
+    }
+
+    /// Deletes a pool, but keeps its stops that are still to be confirmed.
+    fn delete_pool_keeping_stops(&mut self, name: &str) {
+        let Some(Pool { stopped, .. }) = self.pools.remove(name) else {
+            return;
         };
-        let added = prices
-            .iter()
-            .filter(|price| !is_known(&price.instance_type))
-            .count();
-        if known.map_or(0, imbl::OrdMap::len) + added > limits::PRICES {
-            return Err(Rejection::invalid(
-                "prices",
-                format!("a pool has at most {} of them", limits::PRICES),
-            ));
+
+        if !stopped.is_empty() && self.has(Feature::DeletedPoolStops) {
+            let deleted = Pool {
+                stopped,
+                ..Pool::new()
+            };
+            self.deleted_pools.insert(name.into(), deleted);
         }
-        if !groups
-            .iter()
-            .chain(&set.removed_prices)
-            .all(|name| is_name(name))
-            || !prices.iter().all(|price| is_name(&price.instance_type))
-        {
-            let message = format!(
-                "names of groups and types have 1 to {} letters",
-                limits::GROUP_NAME_BYTES
-            );
-            return Err(Rejection::invalid("groups", message));
-        }
-        let twice = |(place, name): (usize, &String)| groups[..place].contains(name);
-        if let Some((_, name)) = groups
-            .iter()
-            .enumerate()
-            .find(|(place, name)| twice((*place, name)))
-        {
-            return Err(Rejection::invalid(
-                "groups",
-                format!("`{name}` is named twice"),
-            ));
-        }
-        let others = self.pools.iter().filter(|(name, _)| ***name != *set.name);
-        for (pool, others) in others {
-            if let Some(name) = groups.iter().find(|name| others.group(name).is_some()) {
-                let message = format!("group `{name}` belongs to pool `{pool}`");
-                return Err(Rejection::conflict(ErrorReason::GroupInUse, message)
-                    .hint("a group serves one pool"));
-            }
-        }
-        Ok(())
     }
 }
 
-pub(super) fn admit_machine(machine: Option<&Capacity>) -> Result<(), Rejection> {
-    match machine
-        .map(Shape::from)
-        .filter(|machine| machine.cpu_milli == 0 || !machine.fits(&Shape::MOST))
-    {
-        Some(machine) => Err(Rejection::invalid(
-            "machine",
-            format!("a machine with {} isn't possible", machine.describe()),
-        )),
-        None => Ok(()),
+impl Transition<'_> {
+    /// Creates, changes or deletes a pool.
+    pub fn set_pool(&mut self, set: &SetPool) -> Outcome {
+        if set.removed {
+            self.state.delete_pool_keeping_stops(&set.name);
+        } else {
+            self.state.create_or_change_pool(set);
+        }
+
+        Outcome::Pool(set.name.clone())
     }
 }
 
-fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
+fn pool_not_found(name: &str) -> Rejection {
+    let shown: String = name.chars().take(MAX_SHOWN_CHARS).collect();
+    let message = format!("there is no pool `{shown}`");
+
+    Rejection::new(Code::NotFound, ErrorReason::PoolNotFound, "name", message)
+        .hint("list them with `millgrid pool ls`")
+}
+
+fn too_many_pools(message: String) -> Rejection {
+    Rejection::exhausted(ErrorReason::TooManyPools, "name", message)
+}
+
+/// Refuses a command that lists too many groups or prices.
+fn admit_list_lengths(set: &SetPool) -> Result<(), Rejection> {
+    let fits = set.groups.len() <= limits::GROUPS
+        && set.prices.len() <= limits::PRICES
+        && set.removed_prices.len() <= limits::PRICES;
+    if fits {
+        return Ok(());
+    }
+
+    let message = format!(
+        "a pool has at most {} groups, and {} prices",
+        limits::GROUPS,
+        limits::PRICES
+    );
+    Err(Rejection::invalid("groups", message))
+}
+
+/// Refuses a malformed name of a group or an instance type.
+fn admit_names(set: &SetPool) -> Result<(), Rejection> {
+    let are_valid = set.groups.iter().all(|group| is_name(group))
+        && set.removed_prices.iter().all(|name| is_name(name))
+        && set.prices.iter().all(|price| is_name(&price.instance_type));
+    if are_valid {
+        return Ok(());
+    }
+
+    let most = limits::GROUP_NAME_BYTES;
+    let message = format!("names of groups and types have 1 to {most} letters");
+    Err(Rejection::invalid("groups", message))
+}
+
+/// Refuses a minimum and a maximum of machines that are out of order or too large. An absent one stays as `before`.
+fn admit_bounds(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
     let min = set.min.unwrap_or(before.min);
     let max = set.max.unwrap_or(before.max);
-    if max > limits::MACHINES || min > max {
-        let message = format!("{min} to {max} machines isn't possible");
-        return Err(Rejection::invalid("max", message).hint(format!(
-            "0 to {} machines, with the minimum not above the maximum",
-            limits::MACHINES
-        )));
+    let most = limits::MACHINES;
+    if min <= max && max <= most {
+        return Ok(());
     }
-    admit_machine(set.machine.as_ref())?;
-    let too_long = |limit: Option<u64>| limit.is_some_and(|limit| limit > limits::LONGEST_POOL_MS);
-    if too_long(set.idle_ms) || too_long(set.boot_ms) {
-        return Err(Rejection::invalid(
-            "idle",
-            "the idle and boot times are limited to one day",
-        ));
-    }
-    if set.auto_idle && set.idle_ms.is_some() {
-        return Err(
-            Rejection::invalid("idle", "the idle time can't be both automatic and fixed")
-                .hint("set `idle` or `auto_idle`"),
-        );
-    }
-    if too_long(set.backlog_ms) {
-        return Err(Rejection::invalid(
-            "backlog",
-            "the backlog of a machine is a day at most",
-        ));
-    }
-    admit_labels(&set.labels)?;
-    if let Some(name) = [POOL, MACHINE_LABEL, QUEUE_LABEL]
-        .into_iter()
-        .find(|name| set.labels.contains_key(*name))
-    {
-        return Err(
-            Rejection::invalid("labels", format!("the label `{name}` is set by the grid"))
-                .hint("choose another name"),
-        );
-    }
-    let mut after = before.clone();
-    after.set(set);
-    admit_labels(&after.labels)?;
-    // Several groups would each grow for the same tasks.
-    if after.metrics && !matches!(&*after.groups, [only] if !only.name.is_empty()) {
-        return Err(Rejection::invalid(
-            "mode",
-            "a pool in metrics mode has exactly one Auto Scaling group",
-        )
-        .hint("name it with `--group NAME`, or use `--mode direct`"));
+
+    let message = format!("{min} to {max} machines isn't possible");
+    let hint = format!("0 to {most} machines, with the minimum not above the maximum");
+    Err(Rejection::invalid("max", message).hint(hint))
+}
+
+/// Refuses a size that no worker may have.
+pub(super) fn admit_machine(machine: Option<&Capacity>) -> Result<(), Rejection> {
+    let Some(shape) = machine.map(Shape::from) else {
+        return Ok(());
+    };
+
+    if shape.cpu_milli == 0 || !shape.fits(&Shape::MOST) {
+        let message = format!("a machine with {} isn't possible", shape.describe());
+        return Err(Rejection::invalid("machine", message));
     }
     Ok(())
 }
 
-impl Transition<'_> {
-    pub fn set_pool(&mut self, set: &SetPool) -> Outcome {
-        let State {
-            pools,
-            deleted_pools,
-            rules,
-            ..
-        } = &mut *self.state;
-        let name = set.name.as_str();
-        if set.removed {
-            let stopped = pools
-                .remove(name)
-                .map(|pool| pool.stopped)
-                .unwrap_or_default();
-            if *rules >= Feature::DeletedPoolStops.since() && !stopped.is_empty() {
-                deleted_pools.insert(
-                    name.into(),
-                    Pool {
-                        stopped,
-                        ..Pool::new()
-                    },
-                );
-            }
-        } else {
-            // A new pool takes over the stops of a deleted one with its name.
-            let stopped = deleted_pools
-                .remove(name)
-                .map(|pool| pool.stopped)
-                .unwrap_or_default();
-            pools
-                .entry(name.into())
-                .or_insert_with(|| Pool {
-                    stopped,
-                    ..Pool::by_rules(*rules)
-                })
-                .set(set);
-            if let Some(limit) = &set.shared_limit {
-                self.state.share_limit(name, limit);
-            }
-        }
-        Outcome::Pool(set.name.clone())
+fn admit_durations(set: &SetPool) -> Result<(), Rejection> {
+    if is_too_long(set.idle_ms) || is_too_long(set.boot_ms) {
+        let message = "the idle and boot times are limited to one day";
+        return Err(Rejection::invalid("idle", message));
     }
+
+    if set.auto_idle && set.idle_ms.is_some() {
+        let message = "the idle time can't be both automatic and fixed";
+        return Err(Rejection::invalid("idle", message).hint("set `idle` or `auto_idle`"));
+    }
+
+    if is_too_long(set.backlog_ms) {
+        let message = "the backlog of a machine is a day at most";
+        return Err(Rejection::invalid("backlog", message));
+    }
+    Ok(())
+}
+
+fn is_too_long(duration_ms: Option<u64>) -> bool {
+    duration_ms.is_some_and(|ms| ms > limits::LONGEST_POOL_MS)
+}
+
+/// Refuses malformed labels, and those that the grid sets itself.
+fn admit_pool_labels(labels: &BTreeMap<String, String>) -> Result<(), Rejection> {
+    admit_labels(labels)?;
+
+    for name in [POOL, MACHINE_LABEL, QUEUE_LABEL] {
+        if labels.contains_key(name) {
+            let message = format!("the label `{name}` is set by the grid");
+            return Err(Rejection::invalid("labels", message).hint("choose another name"));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses metrics mode without exactly one Auto Scaling group. Several groups would each grow for the same tasks.
+fn admit_mode(pool: &Pool) -> Result<(), Rejection> {
+    let has_one_named_group = matches!(&*pool.groups, [only] if !only.name.is_empty());
+    if !pool.metrics || has_one_named_group {
+        return Ok(());
+    }
+
+    let message = "a pool in metrics mode has exactly one Auto Scaling group";
+    let hint = "name it with `--group NAME`, or use `--mode direct`";
+    Err(Rejection::invalid("mode", message).hint(hint))
 }

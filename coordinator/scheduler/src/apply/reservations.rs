@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proto::internal::{ChangeReservations, Reservation, Reserve};
+use proto::internal::{ChangeReservations, Reservation, Reserve, reserve};
 
 use super::Transition;
 use crate::{
@@ -14,66 +14,84 @@ impl State {
     /// Adds a reservation behind all others, in place of any that its job has.
     pub(crate) fn add_reservation(&mut self, mut reservation: Reservation) {
         self.release_reservation(reservation.job_id);
+
         reservation.sessions.sort_unstable();
-        Arc::make_mut(&mut self.reservations).push(Reservation {
-            since_ms: self.time_ms,
-            ..reservation
-        });
+        reservation.since_ms = self.time_ms;
+        Arc::make_mut(&mut self.reservations).push(reservation);
     }
 
     pub(crate) fn release_reservation(&mut self, job: u64) {
         Arc::make_mut(&mut self.reservations).retain(|one| one.job_id != job);
     }
+
+    /// Sets a queue's reservation, or releases it if it names no session. Returns whether that took effect.
+    fn set_legacy_queue_reservation(&mut self, asked: &reserve::Reservation) -> bool {
+        let is_valid = self.is_valid_queue_reservation(asked);
+        let Some(queue) = self.queues.get_mut(asked.queue.as_str()) else {
+            return false;
+        };
+
+        if asked.sessions.is_empty() {
+            let released = queue.reservation.take();
+            return released.is_some();
+        }
+        if !is_valid {
+            return false;
+        }
+
+        queue.reservation = Some(QueueReservation {
+            job: asked.job_id,
+            sessions: asked.sessions.as_slice().into(),
+        });
+        true
+    }
+
+    /// Whether a reservation's job may start, and all its sessions take tasks.
+    fn is_valid_queue_reservation(&self, asked: &reserve::Reservation) -> bool {
+        let job = self.jobs.get(asked.job_id);
+        let mut sessions = asked.sessions.iter().map(|id| self.sessions.get(id));
+
+        job.is_some_and(Job::startable)
+            && sessions.all(|session| session.is_some_and(Session::accepts))
+    }
 }
 
 impl Transition<'_> {
-    /// A reservation gives no right that `apply` enforces, so a stale one is left to the next plan.
+    /// Releases, replaces and adds reservations, without any check. A reservation gives no right that `apply` enforces,
+    /// so a stale one is left to the next plan.
     pub fn change_reservations(&mut self, change: &ChangeReservations) -> Outcome {
-        change
-            .released
-            .iter()
-            .for_each(|job| self.state.release_reservation(*job));
+        let ChangeReservations {
+            released,
+            moved,
+            added,
+        } = change;
+
+        for job in released {
+            self.state.release_reservation(*job);
+        }
+
+        // A moved reservation keeps its place in the order.
         for stored in Arc::make_mut(&mut self.state.reservations) {
-            if let Some(moved) = change
-                .moved
-                .iter()
-                .find(|moved| moved.job_id == stored.job_id)
-            {
-                stored.clone_from(moved);
+            if let Some(new) = moved.iter().find(|new| new.job_id == stored.job_id) {
+                stored.clone_from(new);
             }
         }
-        change
-            .added
-            .iter()
-            .for_each(|added| self.state.add_reservation(added.clone()));
-        Outcome::Count((change.released.len() + change.moved.len() + change.added.len()) as u32)
+
+        for reservation in added {
+            self.state.add_reservation(reservation.clone());
+        }
+        Outcome::Count((released.len() + moved.len() + added.len()) as u32)
     }
 
+    /// Sets or releases the reservations of queues, which exist only before [`Feature::Reservations`].
     pub fn reserve(&mut self, reserve: &Reserve) -> Outcome {
         if self.state.has(Feature::Reservations) {
             return Outcome::Count(0);
         }
+
         let mut count = 0;
         for asked in &reserve.reservations {
-            let good = self
-                .state
-                .jobs
-                .get(asked.job_id)
-                .is_some_and(Job::startable)
-                && asked
-                    .sessions
-                    .iter()
-                    .all(|id| self.state.sessions.get(id).is_some_and(Session::accepts));
-            let Some(queue) = self.state.queues.get_mut(asked.queue.as_str()) else {
-                continue;
-            };
-            if asked.sessions.is_empty() {
-                count += u32::from(queue.reservation.take().is_some());
-            } else if good {
-                queue.reservation = Some(QueueReservation {
-                    job: asked.job_id,
-                    sessions: asked.sessions.as_slice().into(),
-                });
+            if self.state.set_legacy_queue_reservation(asked) {
                 count += 1;
             }
         }
