@@ -7,65 +7,81 @@ use proto::internal::{AbandonLaunch, RetireMachine};
 use super::{Transition, cancel::cut};
 use crate::{
     Outcome, limits,
-    resources::pools::{Machine, Shortage, pool_of},
+    resources::pools::{Launch, Pool, Shortage, pool_of},
 };
 
 /// Failed launches that a pool remembers; the one whose back-off ends first gives way.
-const SHORTAGES: usize = 128;
+const MAX_SHORTAGES: usize = 128;
 
 impl Transition<'_> {
     /// Retires the machines of a launch, and returns their number. One that has work by now stays as an ordinary machine.
     pub fn abandon_launch(&mut self, abandon: &AbandonLaunch) -> Outcome {
-        let name = pool_of(&abandon.machine).unwrap_or_default();
-        let Some(pool) = self.state.pools.get_mut(name) else {
+        let pool_name = pool_of(&abandon.machine).unwrap_or_default();
+        let Some(pool) = self.state.pools.get_mut(pool_name) else {
             return Outcome::Count(0);
         };
-        let Some(Machine {
-            launch: Some(launch),
-            group,
-            retired: false,
-            ..
-        }) = pool.machines.get(&*abandon.machine).cloned()
-        else {
+        let Some(machine) = pool.machines.get(&*abandon.machine) else {
             return Outcome::Count(0);
         };
-        let reason = cut(&abandon.reason, limits::REASON_BYTES).to_owned();
+        let Some(launch) = &machine.launch else {
+            return Outcome::Count(0);
+        };
+        if machine.retired {
+            return Outcome::Count(0);
+        }
+
+        let reason = cut(&abandon.reason, limits::REASON_BYTES);
         let rest_ms = abandon.rest_ms.min(limits::LONGEST_POOL_MS);
-        pool.shortages
-            .retain(|old| old.group != *group || old.zone != launch.zone);
-        pool.shortages.sort_by_key(|old| old.until_ms);
-        pool.shortages
-            .drain(..pool.shortages.len().saturating_sub(SHORTAGES - 1));
-        pool.shortages.push(Shortage {
-            group: group.to_string(),
+        let shortage = Shortage {
+            group: machine.group.to_string(),
             zone: launch.zone.clone(),
             count: launch.count,
             until_ms: self.state.time_ms + rest_ms,
             rest_ms,
-            reason: reason.clone(),
-        });
-        pool.shortages
-            .sort_by(|one, other| (&one.group, &one.zone).cmp(&(&other.group, &other.zone)));
-        let members = pool
-            .machines
-            .iter()
-            .filter(|(_, one)| !one.retired && one.launch.as_ref() == Some(&launch));
-        let members: Vec<Arc<str>> = members.map(|(name, _)| name.clone()).collect();
+            reason: reason.to_owned(),
+        };
+        remember_shortage(&mut pool.shortages, shortage);
+
         let mut count = 0;
-        for member in members {
-            self.retire_machine(&RetireMachine {
-                machine: member.to_string(),
-                reason: reason.clone(),
-            });
-            let machine = self
-                .state
-                .pools
-                .get_mut(name)
-                .and_then(|pool| pool.machines.get_mut(&member));
-            let machine = machine.expect("a retirement removes no machine");
-            count += u32::from(machine.retired);
-            machine.launch.take_if(|_| !machine.retired);
+        for name in unretired_machines_of(pool, launch) {
+            if self.retire_launched_machine(pool_name, &name, reason) {
+                count += 1;
+            }
         }
         Outcome::Count(count)
     }
+
+    /// Retires a machine of an abandoned launch. One that has work only leaves its launch, and the result is false.
+    fn retire_launched_machine(&mut self, pool_name: &str, name: &str, reason: &str) -> bool {
+        self.retire_machine(&RetireMachine {
+            machine: name.to_owned(),
+            reason: reason.to_owned(),
+        });
+
+        let machine = &mut self.state.pools[pool_name].machines[name];
+        if !machine.retired {
+            machine.launch = None;
+        }
+        machine.retired
+    }
+}
+
+/// Adds a failed launch to a pool's list, in place of an earlier one of the same group and zone.
+fn remember_shortage(shortages: &mut Vec<Shortage>, new: Shortage) {
+    shortages.retain(|old| old.group != new.group || old.zone != new.zone);
+
+    let excess = (shortages.len() + 1).saturating_sub(MAX_SHORTAGES);
+    shortages.sort_by_key(|old| old.until_ms);
+    shortages.drain(..excess);
+
+    shortages.push(new);
+    shortages.sort_by(|one, other| (&one.group, &one.zone).cmp(&(&other.group, &other.zone)));
+}
+
+fn unretired_machines_of(pool: &Pool, launch: &Arc<Launch>) -> Vec<Arc<str>> {
+    pool.machines
+        .iter()
+        .filter(|(_, machine)| !machine.retired && machine.launch.as_ref() == Some(launch))
+        .map(|(name, _)| name.clone())
+        .collect()
 }

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use proto::{
     internal::AssignPublications,
-    v1::{AttemptKey, Cause, Manifest},
+    v1::{AttemptKey, Cause, Manifest, PublicationFailed},
 };
 
 use super::{Transition, cancel::cut, ends::Ending};
@@ -16,197 +17,220 @@ use crate::{
 };
 
 impl Transition<'_> {
+    /// Gives publications whose session has ended to other sessions. Returns the number that were assigned.
     pub fn assign_publications(&mut self, assign: &AssignPublications) -> Outcome {
         let mut count = 0;
         for assignment in &assign.assignments {
-            let State {
-                jobs,
-                sessions,
-                indexes,
-                index,
-                ..
-            } = &mut *self.state;
-            let Some(key) = assignment.attempt else {
-                continue;
-            };
-            let Some(session) = sessions.get_mut(&assignment.session) else {
-                continue;
-            };
-            if !indexes.orphans.contains(&(key.job_id, key.ordinal)) {
-                continue;
+            let session = assignment.session;
+            if let Some(key) = assignment.attempt
+                && self.state.adopt_publication(session, &key)
+            {
+                self.events
+                    .push(Event::PublicationAssigned { session, key });
+                count += 1;
             }
-            let job = jobs.get_mut(key.job_id).expect("a publication is of a job");
-            let record = job
-                .records
-                .get_mut(&key.ordinal)
-                .expect("a publication has a record");
-            let Phase::Publishing(publication) = &mut record.phase else {
-                continue;
-            };
-            if record.attempt != key.attempt {
-                continue;
-            }
-            Arc::make_mut(publication).assigned = Some((assignment.session, *index));
-            session.holds.publications.insert((key.job_id, key.ordinal));
-            indexes.orphans.remove(&(key.job_id, key.ordinal));
-            self.events.push(Event::PublicationAssigned {
-                session: assignment.session,
-                key,
-            });
-            count += 1;
         }
         Outcome::Count(count)
     }
 
-    /// Takes a publication from the session that it is assigned to. The record stays until it is decided.
-    fn take_publication(&mut self, session_id: u64, key: &AttemptKey) -> Option<Publication> {
-        let State { jobs, sessions, .. } = &mut *self.state;
-        let record = jobs.get(key.job_id)?.records.get(&key.ordinal)?;
-        let (assigned, _) = record.publication()?.assigned?;
-        if record.attempt != key.attempt || assigned != session_id {
-            return None;
+    /// Lets a task succeed whose outputs are complete. Returns false if the publication isn't assigned to the session.
+    pub(super) fn published(&mut self, session: u64, key: &AttemptKey, etags: &[String]) -> bool {
+        if let Some(failure) = self.state.failure_of_oversized_etags(etags) {
+            return self.publication_failed(session, key, &failure);
         }
-        let job = jobs.get_mut(key.job_id)?;
-        let record = job.records.get_mut(&key.ordinal)?;
-        let Phase::Publishing(publication) = std::mem::replace(&mut record.phase, Phase::Pending)
-        else {
-            return None;
-        };
-        job.counts.publishing -= 1;
-        if let Some(session) = sessions.get_mut(&session_id) {
-            session
-                .holds
-                .publications
-                .remove(&(key.job_id, key.ordinal));
-        }
-        Some(Arc::unwrap_or_clone(publication))
-    }
-
-    pub(super) fn published(
-        &mut self,
-        session_id: u64,
-        key: &AttemptKey,
-        etags: &[String],
-    ) -> bool {
-        let count = etags.len();
-        let bytes = etags.iter().map(String::len).sum::<usize>();
-        if self.state.has(Feature::BoundedOutputs)
-            && (count > limits::MANIFEST_ENTRIES || bytes > limits::ETAGS_BYTES)
-        {
-            // A shortened ETag would match no object, and without one a dependent job could read another version.
-            let detail = format!(
-                "the worker reported {count} ETags of {bytes} bytes, more than can be recorded"
-            );
-            return self.publication_failed(session_id, key, &detail, true);
-        }
-        let Some(publication) = self.take_publication(session_id, key) else {
+        let Some(publication) = self.state.take_publication(session, key) else {
             return false;
         };
-        let mut manifest =
-            Manifest::decode(publication.manifest).expect("it was encoded by this state");
-        manifest.reuse_key = bytes::Bytes::new();
-        let reused = manifest.reused_job_id;
-        for entry in &mut manifest.entries {
-            entry.upload_id = String::new();
-            entry.part_etags = Vec::new();
-        }
-        let wall_ms = self.state.wall_ms;
-        let counts_overwrites = self.state.has(Feature::CompleteOutputs);
-        let job = self
-            .state
-            .jobs
-            .get_mut(key.job_id)
-            .expect("a publication is of a job");
-        if job.tasks.count() > 1 {
-            compare_keys(job.extra_mut(), key.ordinal, &manifest, counts_overwrites);
-        }
+
         let published = Published {
             attempt: key.attempt,
-            manifest,
+            manifest: manifest_to_keep(publication.manifest),
             etags: etags.to_vec(),
         };
-        let extra = job.extra_mut();
-        let replaced = extra.outputs.get(key.ordinal);
-        extra.outputs.insert(key.ordinal, published);
-        let was_reused = replaced.is_some_and(|replaced| replaced.manifest.reused_job_id != 0);
-        extra.reused_tasks =
-            extra.reused_tasks.saturating_sub(was_reused.into()) + u32::from(reused != 0);
-        extra.reused_job_id = if extra.reused_tasks == 0 {
-            0
-        } else {
-            extra.reused_job_id.max(reused)
-        };
-        // The task has ended when its outputs stand at their names, not before.
-        let end_ms = publication.fact.end_ms.max(wall_ms);
-        job.record_fact(
-            key.ordinal,
-            EndedAttempt {
-                end_ms,
-                ..publication.fact
-            },
-        );
+        self.state.store_published_outputs(key, published);
+
+        // The task has ended only now that its outputs are visible.
+        let mut fact = publication.fact;
+        fact.end_ms = fact.end_ms.max(self.state.wall_ms);
+
+        let job = self.state.attempt_job_mut(key);
+        job.record_fact(key.ordinal, fact);
         job.records.remove(&key.ordinal);
         job.tasks.set(key.ordinal, TaskPhase::Succeeded);
         job.counts.succeeded += 1;
-        self.events.push(Event::Published {
-            session: session_id,
-            key: *key,
-        });
+
+        self.events.push(Event::Published { session, key: *key });
         self.touch_tasks(key.job_id, key.ordinal, 1);
         true
     }
 
+    /// Ends an attempt with the cause `stage_out`. Returns false if the publication isn't assigned to the session.
     pub(super) fn publication_failed(
         &mut self,
         session: u64,
         key: &AttemptKey,
-        detail: &str,
-        retryable: bool,
+        failure: &PublicationFailed,
     ) -> bool {
-        let Some(publication) = self.take_publication(session, key) else {
+        let Some(publication) = self.state.take_publication(session, key) else {
             return false;
         };
-        let detail = cut(detail, limits::DETAIL_BYTES).into();
+
         let fact = EndedAttempt {
             cause: Cause::StageOut,
             exit_code: 0,
-            detail,
+            detail: cut(&failure.detail, limits::DETAIL_BYTES).into(),
             place: TaskPhase::Failed,
             ..publication.fact
         };
         // Other nodes may have published already, and their outputs must not be mixed with another attempt's.
-        let retryable = retryable && self.state.nodes_of(key.job_id) == 0;
+        let is_node = self.state.nodes_of(key.job_id) > 0;
+
         self.conclude(Ending {
             key: *key,
             fact,
             killed: None,
-            retryable,
+            retryable: failure.retryable && !is_node,
             manifest: None,
         });
         true
     }
 }
 
-/// Replaces the keys that a task has published, and counts those that other tasks of its job have published too.
-fn compare_keys(
-    extra: &mut RareFields,
-    ordinal: u32,
-    manifest: &Manifest,
-    counts_overwrites: bool,
-) {
-    let withdrawn = extra
-        .outputs
-        .get(ordinal)
-        .map_or(0, |former| extra.keys.remove(ordinal, &former.manifest));
-    let others = extra.keys.insert(ordinal, manifest);
-    if counts_overwrites {
-        extra.overwritten_outputs =
-            extra.overwritten_outputs.saturating_sub(withdrawn) + others.len() as u64;
-        let newest = others
-            .first()
-            .map(|other| [ordinal.min(*other), ordinal.max(*other)]);
-        extra.overwriting = newest
-            .or(extra.overwriting)
-            .filter(|_| extra.overwritten_outputs > 0);
+impl State {
+    /// Leaves a publication whose session has ended without one, until another session adopts it.
+    pub(super) fn orphan_publication(&mut self, job_id: u64, ordinal: u32) {
+        let job = self
+            .jobs
+            .get_mut(job_id)
+            .expect("a publication is of a job");
+
+        if let Phase::Publishing(publication) = &mut job.records[&ordinal].phase {
+            Arc::make_mut(publication).assigned = None;
+            self.indexes.orphans.insert((job_id, ordinal));
+        }
+    }
+
+    /// Assigns an orphaned publication to a session. Returns false if the session or that orphan doesn't exist any more.
+    fn adopt_publication(&mut self, session_id: u64, key: &AttemptKey) -> bool {
+        let task = (key.job_id, key.ordinal);
+        if !self.sessions.contains_key(&session_id) || !self.indexes.orphans.contains(&task) {
+            return false;
+        }
+
+        let index = self.index;
+        let record = self.attempt_record_mut(key);
+        if record.attempt != key.attempt {
+            return false;
+        }
+        let Phase::Publishing(publication) = &mut record.phase else {
+            return false;
+        };
+
+        Arc::make_mut(publication).assigned = Some((session_id, index));
+        let session = self.live_session_mut(session_id);
+        session.holds.publications.insert(task);
+        self.indexes.orphans.remove(&task);
+        true
+    }
+
+    /// Takes a publication from a session; `None` if it isn't assigned to that one. The record stays until it is decided.
+    fn take_publication(&mut self, session_id: u64, key: &AttemptKey) -> Option<Publication> {
+        let record = self.jobs.get(key.job_id)?.records.get(&key.ordinal)?;
+        let (publisher, _) = record.publication()?.assigned?;
+        if record.attempt != key.attempt || publisher != session_id {
+            return None;
+        }
+
+        let job = self.attempt_job_mut(key);
+        let phase = std::mem::replace(&mut job.records[&key.ordinal].phase, Phase::Pending);
+        let Phase::Publishing(publication) = phase else {
+            return None;
+        };
+        job.counts.publishing -= 1;
+
+        let holds = &mut self.live_session_mut(session_id).holds;
+        holds.publications.remove(&(key.job_id, key.ordinal));
+        Some(Arc::unwrap_or_clone(publication))
+    }
+
+    /// The failure of a publication with more ETags than can be recorded. A shortened ETag would match no object, and
+    /// without one a dependent job could read another version.
+    fn failure_of_oversized_etags(&self, etags: &[String]) -> Option<PublicationFailed> {
+        let count = etags.len();
+        let bytes: usize = etags.iter().map(String::len).sum();
+        let is_oversized = count > limits::MANIFEST_ENTRIES || bytes > limits::ETAGS_BYTES;
+        if !is_oversized || !self.has(Feature::BoundedOutputs) {
+            return None;
+        }
+
+        let detail = format!(
+            "the worker reported {count} ETags of {bytes} bytes, more than can be recorded"
+        );
+        Some(PublicationFailed {
+            detail,
+            retryable: true,
+        })
+    }
+
+    /// Stores a task's outputs in place of any earlier ones, and updates its job's counts of overwritten and reused ones.
+    fn store_published_outputs(&mut self, key: &AttemptKey, published: Published) {
+        let counts_overwrites = self.has(Feature::CompleteOutputs);
+        let job = self.attempt_job_mut(key);
+        let has_other_tasks = job.tasks.count() > 1;
+        let extra = job.extra_mut();
+        let replaced = extra.outputs.get(key.ordinal).map(|former| former.manifest);
+
+        if has_other_tasks {
+            let withdrawn = match &replaced {
+                Some(manifest) => extra.keys.remove(key.ordinal, manifest),
+                None => 0,
+            };
+            let overwritten = extra.keys.insert(key.ordinal, &published.manifest);
+            if counts_overwrites {
+                count_overwrites(extra, key.ordinal, withdrawn, &overwritten);
+            }
+        }
+
+        count_reuse(extra, replaced.as_ref(), &published.manifest);
+        extra.outputs.insert(key.ordinal, published);
+    }
+}
+
+/// Decodes a publication's manifest, without the fields that only the publication needed.
+fn manifest_to_keep(encoded: Bytes) -> Manifest {
+    let mut manifest = Manifest::decode(encoded).expect("it was encoded by this state");
+
+    manifest.reuse_key = Bytes::new();
+    for entry in &mut manifest.entries {
+        entry.upload_id = String::new();
+        entry.part_etags = Vec::new();
+    }
+    manifest
+}
+
+/// Updates a job's count of overwritten outputs after task `ordinal` has published. `withdrawn` is the number of
+/// overwrites that left with the task's earlier outputs, and `overwritten` has the other task for each new one.
+fn count_overwrites(extra: &mut RareFields, ordinal: u32, withdrawn: u64, overwritten: &[u32]) {
+    let remaining = extra.overwritten_outputs.saturating_sub(withdrawn);
+    extra.overwritten_outputs = remaining + overwritten.len() as u64;
+
+    if let Some(&other) = overwritten.first() {
+        extra.overwriting = Some([ordinal.min(other), ordinal.max(other)]);
+    } else if extra.overwritten_outputs == 0 {
+        extra.overwriting = None;
+    }
+}
+
+/// Updates how many of a job's tasks have reused outputs, and the newest job that these came from.
+fn count_reuse(extra: &mut RareFields, replaced: Option<&Manifest>, manifest: &Manifest) {
+    if replaced.is_some_and(|replaced| replaced.reused_job_id != 0) {
+        extra.reused_tasks = extra.reused_tasks.saturating_sub(1);
+    }
+
+    if manifest.reused_job_id != 0 {
+        extra.reused_tasks += 1;
+        extra.reused_job_id = extra.reused_job_id.max(manifest.reused_job_id);
+    } else if extra.reused_tasks == 0 {
+        extra.reused_job_id = 0;
     }
 }

@@ -9,13 +9,26 @@ mod evidence;
 
 use proto::v1::{AttemptKey, Cause};
 
-use super::Transition;
+use super::{Transition, ends::is_success};
 use crate::{
-    Event, Feature, State,
-    job::{EndedAttempt, TaskPhase},
+    Feature, State,
+    job::{EndedAttempt, Job, TaskPhase},
     limits,
-    resources::session::{Row, Session},
+    resources::session::{Health, Row},
 };
+
+/// The exit code of a shell whose command can't be executed.
+const EXIT_NOT_EXECUTABLE: i32 = 126;
+/// The exit code of a shell whose command doesn't exist.
+const EXIT_NOT_FOUND: i32 = 127;
+
+/// How the tasks next to a worker's failures have ended on other workers.
+#[derive(Default)]
+struct NeighbourEnds {
+    succeeded: u32,
+    /// Only the failures that may be a worker's fault.
+    failed: u32,
+}
 
 /// Whether such an end may be its worker's fault.
 fn speaks_against_the_worker(cause: Cause) -> bool {
@@ -41,78 +54,84 @@ fn speaks_against_the_worker(cause: Cause) -> bool {
 }
 
 /// Whether the job's program is missing on the worker or built for another architecture, which doesn't make the worker
-/// faulty. Shells report these cases as 127 and 126.
+/// faulty.
 fn wants_another_worker(fact: &EndedAttempt) -> bool {
     match fact.cause {
         Cause::CommandNotFound | Cause::CommandNotExecutable => true,
-        cause => cause == Cause::ExitCode && matches!(fact.exit_code, 126 | 127),
+        Cause::ExitCode => matches!(fact.exit_code, EXIT_NOT_EXECUTABLE | EXIT_NOT_FOUND),
+        _ => false,
     }
 }
 
 impl Transition<'_> {
     /// Updates a worker's health from the end of an attempt that wasn't asked to stop, and may quarantine the worker.
-    pub(super) fn note_health(
+    pub(super) fn note_health(&mut self, session_id: u64, key: &AttemptKey, fact: &EndedAttempt) {
+        let now_ms = self.state.time_ms;
+        let needs_evidence = self.state.has(Feature::QuarantineEvidence);
+        let health = &mut self.state.live_session_mut(session_id).health;
+
+        if is_success(fact) {
+            health.note_success(now_ms);
+            if needs_evidence {
+                self.state.weigh_success(session_id, key);
+            }
+        } else if speaks_against_the_worker(fact.cause) {
+            health.note_failure(key.job_id, now_ms);
+            if needs_evidence {
+                self.weigh_failure(session_id, key, fact);
+            } else {
+                self.quarantine_without_evidence(session_id, key, fact);
+            }
+        }
+    }
+
+    /// The rule before [`Feature::QuarantineEvidence`]: either observation quarantines a worker at once, without expiry.
+    fn quarantine_without_evidence(
         &mut self,
         session_id: u64,
         key: &AttemptKey,
         fact: &EndedAttempt,
-        succeeded: bool,
     ) {
-        let now_ms = self.state.time_ms;
-        let needs_evidence = self.state.has(Feature::QuarantineEvidence);
-        let Some(session) = self.state.sessions.get_mut(&session_id) else {
-            return;
-        };
-        let health = &mut session.health;
-        if succeeded {
-            health.failed_jobs.clear();
-            health.failed_row = Row::default();
-            health.succeeded_ms = Some(now_ms);
-            if needs_evidence {
-                self.state.weigh_success(session_id, key);
-            }
-            return;
-        }
-        if !speaks_against_the_worker(fact.cause) {
-            return;
-        }
-        if health.failed_jobs.is_empty() || now_ms - health.failing_since_ms > limits::QUARANTINE_MS
-        {
-            health.failed_jobs.clear();
-            health.failing_since_ms = now_ms;
-            health.evidence.failed_owners.clear();
-        }
-        if !health.failed_jobs.contains(&key.job_id)
-            && health.failed_jobs.len() < limits::QUARANTINE_JOBS
-        {
-            health.failed_jobs.push(key.job_id);
-        }
-        if needs_evidence {
-            return self.weigh_failure(session_id, key, fact);
-        }
+        let health = &self.state.sessions[&session_id].health;
         if health.quarantined.is_some() {
             return;
         }
+
         let mut reason = self.state.fails_whatever_it_gets(session_id);
-        if reason.is_none()
-            && self.state.has(Feature::MachineSessions)
-            && !wants_another_worker(fact)
-        {
+        let compares_tasks =
+            self.state.has(Feature::MachineSessions) && !wants_another_worker(fact);
+        if reason.is_none() && compares_tasks {
             reason = self.state.fails_what_others_do(session_id, key);
         }
-        let Some(reason) = reason else { return };
-        let session = self
-            .state
-            .sessions
-            .get_mut(&session_id)
-            .expect("it was found");
-        session.health.quarantined = Some(reason.into());
-        let silent = session.silent_since_ms.is_some();
-        self.events.push(Event::SessionChanged {
-            session: session_id,
-            silent,
-            draining: true,
-        });
+
+        if let Some(reason) = reason {
+            let health = &mut self.state.live_session_mut(session_id).health;
+            health.quarantined = Some(reason.into());
+            self.announce_session_change(session_id);
+        }
+    }
+}
+
+impl Health {
+    fn note_success(&mut self, now_ms: u64) {
+        self.failed_jobs.clear();
+        self.failed_row = Row::default();
+        self.succeeded_ms = Some(now_ms);
+    }
+
+    /// Adds a job to those that failed on the worker within the current window of time.
+    fn note_failure(&mut self, job_id: u64, now_ms: u64) {
+        let begins_window =
+            self.failed_jobs.is_empty() || now_ms - self.failing_since_ms > limits::QUARANTINE_MS;
+        if begins_window {
+            self.failed_jobs.clear();
+            self.failing_since_ms = now_ms;
+            self.evidence.failed_owners.clear();
+        }
+
+        if !self.failed_jobs.contains(&job_id) && self.failed_jobs.len() < limits::QUARANTINE_JOBS {
+            self.failed_jobs.push(job_id);
+        }
     }
 }
 
@@ -121,75 +140,110 @@ impl State {
     fn fails_whatever_it_gets(&self, session_id: u64) -> Option<String> {
         let health = &self.sessions.get(&session_id)?.health;
         let jobs = health.failed_jobs.len();
-        let since_ms = health.failing_since_ms;
-        let succeeds = |(id, other): (&u64, &Session)| {
-            *id != session_id
-                && other.accepts()
-                && other.health.succeeded_ms.is_some_and(|at| at >= since_ms)
-        };
-        (jobs >= limits::QUARANTINE_JOBS && self.sessions.iter().any(succeeds)).then(|| {
-            format!("{jobs} different jobs failed there in a row, while others succeeded elsewhere")
+        if jobs < limits::QUARANTINE_JOBS {
+            return None;
+        }
+        if !self.has_success_elsewhere(session_id, health.failing_since_ms) {
+            return None;
+        }
+
+        Some(format!(
+            "{jobs} different jobs failed there in a row, while others succeeded elsewhere"
+        ))
+    }
+
+    /// Whether a task has succeeded since `since_ms` on another worker that still takes tasks.
+    fn has_success_elsewhere(&self, session_id: u64, since_ms: u64) -> bool {
+        self.sessions.iter().any(|(id, other)| {
+            let has_succeeded = other.health.succeeded_ms.is_some_and(|ms| ms >= since_ms);
+            *id != session_id && other.accepts() && has_succeeded
         })
     }
 
     /// Adds a failure to the worker's streak, and returns a reason for a quarantine if neighbouring tasks succeeded
     /// elsewhere. Neighbours are the fair comparison: faulty tasks are often adjacent, and are granted together.
     fn fails_what_others_do(&mut self, session_id: u64, key: &AttemptKey) -> Option<String> {
-        let health = &self.sessions.get(&session_id)?.health;
-        let counted = health.failed_row;
-        // Another job keeps the streak only while it still fails here: its other tasks may run elsewhere for days.
-        let goes_on = counted.job == key.job_id
-            || health.failed_jobs.contains(&counted.job)
-                && self.jobs.get(counted.job).is_some_and(|job| !job.ended());
-        let mut row = if counted.count > 0 && goes_on {
-            counted
-        } else {
-            Row {
-                job: key.job_id,
-                count: 0,
-                lowest: key.ordinal,
-                highest: key.ordinal,
-            }
-        };
-        if row.job != key.job_id {
-            return None;
-        }
-        row.count = row.count.saturating_add(1);
-        (row.lowest, row.highest) = (row.lowest.min(key.ordinal), row.highest.max(key.ordinal));
-        self.sessions.get_mut(&session_id)?.health.failed_row = row;
+        let row = self.extend_failed_row(session_id, key)?;
         // The test runs only at powers of two, so that a job whose tasks fail everywhere costs little.
         if row.count < limits::QUARANTINE_ROW || !row.count.is_power_of_two() {
             return None;
         }
+
         let job = self.jobs.get(row.job)?;
-        let first = row
-            .lowest
-            .max(row.highest.saturating_sub(limits::QUARANTINE_SAMPLE));
-        let mut succeeded = 0;
-        let mut failed = 0;
-        let elsewhere = |fact: &EndedAttempt| fact.session != session_id;
-        for fact in (first..row.highest)
-            .filter_map(|ordinal| job.newest_fact(ordinal))
-            .filter(elsewhere)
-        {
-            succeeded += u32::from(fact.place == TaskPhase::Succeeded);
-            failed +=
-                u32::from(fact.place == TaskPhase::Failed && speaks_against_the_worker(fact.cause));
+        let NeighbourEnds { succeeded, failed } = neighbour_ends(job, &row, session_id);
+        if !self.can_spare_a_worker() || !is_no_chance(row.count, failed, succeeded) {
+            return None;
         }
-        // A job can't take half of the grid out of use, whatever it does.
-        let willing = self
-            .sessions
-            .values()
-            .filter(|session| session.accepts())
-            .count();
-        let most_go_on = 2 * willing.saturating_sub(1) >= self.sessions.len();
-        (most_go_on && is_no_chance(row.count, failed, succeeded)).then(|| {
-            let Row { job, count, .. } = row;
-            format!(
-                "{count} tasks of job {job} failed there in a row, while {succeeded} next to them succeeded elsewhere"
-            )
-        })
+
+        Some(format!(
+            "{} tasks of job {} failed there in a row, while {succeeded} next to them succeeded elsewhere",
+            row.count, row.job
+        ))
     }
+
+    /// Counts a failure in the worker's streak, and returns the streak; `None` if that stays another job's.
+    fn extend_failed_row(&mut self, session_id: u64, key: &AttemptKey) -> Option<Row> {
+        let health = &self.sessions.get(&session_id)?.health;
+        let mut row = health.failed_row;
+
+        let is_of_another_job = row.job != key.job_id;
+        if is_of_another_job && self.keeps_failed_row(health) {
+            return None;
+        }
+        if is_of_another_job || row.count == 0 {
+            row = Row {
+                job: key.job_id,
+                count: 0,
+                lowest: key.ordinal,
+                highest: key.ordinal,
+            };
+        }
+
+        row.count = row.count.saturating_add(1);
+        row.lowest = row.lowest.min(key.ordinal);
+        row.highest = row.highest.max(key.ordinal);
+        self.live_session_mut(session_id).health.failed_row = row;
+        Some(row)
+    }
+
+    /// Whether a streak's job keeps it when another job fails. It does so only while it still fails on this worker,
+    /// since its other tasks may run elsewhere for days.
+    fn keeps_failed_row(&self, health: &Health) -> bool {
+        let row = &health.failed_row;
+
+        row.count > 0
+            && health.failed_jobs.contains(&row.job)
+            && self.jobs.get(row.job).is_some_and(|job| !job.ended())
+    }
+
+    /// Whether at least half of all workers would still take tasks without one more. That way no job can take half of
+    /// the grid out of use, whatever it does.
+    fn can_spare_a_worker(&self) -> bool {
+        let accepting = self.sessions.values().filter(|session| session.accepts());
+        let remaining = accepting.count().saturating_sub(1);
+
+        2 * remaining >= self.sessions.len()
+    }
+}
+
+/// Counts the ends on other workers among the tasks that lie between those of a session's streak of failures.
+fn neighbour_ends(job: &Job, row: &Row, session_id: u64) -> NeighbourEnds {
+    let sample_first = row.highest.saturating_sub(limits::QUARANTINE_SAMPLE);
+    let ordinals = row.lowest.max(sample_first)..row.highest;
+
+    let mut ends = NeighbourEnds::default();
+    for fact in ordinals.filter_map(|ordinal| job.newest_fact(ordinal)) {
+        if fact.session == session_id {
+            continue;
+        }
+
+        if fact.place == TaskPhase::Succeeded {
+            ends.succeeded += 1;
+        } else if fact.place == TaskPhase::Failed && speaks_against_the_worker(fact.cause) {
+            ends.failed += 1;
+        }
+    }
+    ends
 }
 
 /// Whether all tasks on this worker would fail by chance at most once in [`limits::QUARANTINE_ODDS`] cases, if failures
@@ -197,6 +251,7 @@ impl State {
 fn is_no_chance(failed_here: u32, failed_elsewhere: u32, succeeded_elsewhere: u32) -> bool {
     let here = u128::from(failed_here);
     let elsewhere = u128::from(failed_elsewhere);
+
     // The odds against chance, in thousandths; each success elsewhere raises them.
     let mut odds = 1_000;
     for success in 1..=u128::from(succeeded_elsewhere) {

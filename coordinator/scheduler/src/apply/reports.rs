@@ -3,9 +3,11 @@
 
 mod ahead;
 
+use bytes::Bytes;
 use proto::{
+    image::Digest,
     internal::WorkerReport,
-    v1::{AttemptKey, Cause, Ended, Manifest, ReportItem, report_item::Item},
+    v1::{AttemptKey, Cause, Ended, ReportItem, Started, report_item::Item},
 };
 
 use super::{
@@ -15,35 +17,24 @@ use super::{
 };
 use crate::{
     Event, Feature, Outcome, Rejection, State, Verdict,
-    job::{EndedAttempt, Lease, Phase, TaskPhase},
+    job::{EndedAttempt, Job, Lease, Phase, TaskPhase},
     limits,
 };
 
 impl State {
-    pub(crate) fn admit_report(&self, report: &WorkerReport) -> Result<(), Rejection> {
-        self.admit_for_session(report.session)?;
-        let Some(items) = &report.report else {
+    pub(crate) fn admit_report(&self, command: &WorkerReport) -> Result<(), Rejection> {
+        self.admit_for_session(command.session)?;
+        let Some(report) = &command.report else {
             return Ok(());
         };
-        if items.first_sequence == 0 {
-            return Err(Rejection::invalid(
-                "report.first_sequence",
-                "reports are numbered from 1",
-            ));
+
+        if report.first_sequence == 0 {
+            let message = "reports are numbered from 1";
+            return Err(Rejection::invalid("report.first_sequence", message));
         }
-        let oversize = |item: &ReportItem| match &item.item {
-            Some(Item::Ended(Ended {
-                manifest: Some(manifest),
-                ..
-            })) => {
-                // An empty entry has two bytes here, and more than a hundred in the state.
-                let too_many = self.has(Feature::BoundedOutputs)
-                    && manifest.entries.len() > limits::MANIFEST_ENTRIES;
-                too_many || manifest.encoded_len() > limits::MANIFEST_BYTES
-            }
-            _ => false,
-        };
-        if items.items.iter().any(oversize) {
+
+        let items = &report.items;
+        if items.iter().any(|item| self.has_oversized_manifest(item)) {
             let bytes = limits::MANIFEST_BYTES;
             let entries = limits::MANIFEST_ENTRIES;
             let message =
@@ -54,272 +45,292 @@ impl State {
         Ok(())
     }
 
+    fn has_oversized_manifest(&self, item: &ReportItem) -> bool {
+        let Some(Item::Ended(ended)) = &item.item else {
+            return false;
+        };
+        let Some(manifest) = &ended.manifest else {
+            return false;
+        };
+
+        // An empty entry has two bytes here, and more than a hundred in the state.
+        let has_too_many_entries =
+            self.has(Feature::BoundedOutputs) && manifest.entries.len() > limits::MANIFEST_ENTRIES;
+        has_too_many_entries || manifest.encoded_len() > limits::MANIFEST_BYTES
+    }
+
     /// The verdict on a repeated or refused item, derived from the attempt's current state.
     fn verdict_of(&self, session: u64, key: &AttemptKey) -> Verdict {
         let Some(job) = self.jobs.get(key.job_id) else {
             return Verdict::Fenced;
         };
-        if let Some(record) = job
-            .records
-            .get(&key.ordinal)
-            .filter(|record| record.attempt == key.attempt)
+
+        if let Some(record) = job.records.get(&key.ordinal)
+            && record.attempt == key.attempt
+            && let Some(verdict) = verdict_by_phase(&record.phase, session)
         {
-            match &record.phase {
-                Phase::Leased(lease) if lease.session == session => return Verdict::Accepted,
-                Phase::Publishing(publication) => {
-                    let assigned = publication
-                        .assigned
-                        .is_some_and(|(assigned, _)| assigned == session);
-                    let ran_it = publication.fact.session == session;
-                    return if assigned || ran_it {
-                        Verdict::Accepted
-                    } else {
-                        Verdict::Fenced
-                    };
-                }
-                Phase::Ended(end) if end.fact.session == session => return Verdict::Accepted,
-                Phase::Leased(_) | Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) => {}
-            }
+            return verdict;
         }
-        let outputs = job
-            .extra
-            .as_deref()
-            .and_then(|extra| extra.outputs.get(key.ordinal));
-        if outputs.is_some_and(|published| published.attempt == key.attempt) {
-            return Verdict::Published;
-        }
-        if key.ordinal >= job.tasks.count() {
-            return Verdict::Fenced;
-        }
-        let by_this = |fact: &EndedAttempt| fact.attempt == key.attempt && fact.session == session;
-        if job.facts(key.ordinal).iter().any(by_this) {
+
+        if has_published(job, key) {
+            Verdict::Published
+        } else if has_ended_on(session, job, key) {
             Verdict::Accepted
         } else {
             Verdict::Fenced
         }
     }
+
+    /// Whether the end of an attempt that wasn't asked to stop says anything about the health of its worker.
+    fn end_bears_on_health(&self, job_id: u64, fact: &EndedAttempt) -> bool {
+        let settings = &self.jobs.get(job_id).expect("it was found").settings;
+        let is_requeue = settings.requeues(fact.cause, fact.exit_code);
+        // A node's failure says nothing about its worker, since any other node may have caused it.
+        let is_node = settings.nodes() > 0;
+
+        !is_requeue && !is_node
+    }
 }
 
 impl Transition<'_> {
-    pub fn report(&mut self, report: &WorkerReport) -> Outcome {
-        let id = report.session;
-        let applied = |transition: &Self| {
-            transition
-                .state
-                .sessions
-                .get(&id)
-                .map_or(0, |session| session.applied_sequence)
-        };
-        let before = applied(self);
-        let Some(items) = &report.report else {
+    /// Applies the items of a report that are new. The outcome has a verdict for each item that was a repeat or was refused.
+    pub fn report(&mut self, command: &WorkerReport) -> Outcome {
+        let session_id = command.session;
+        let applied_before = self.state.sessions[&session_id].applied_sequence;
+
+        let Some(report) = &command.report else {
             return Outcome::Reported {
-                applied_sequence: before,
+                applied_sequence: applied_before,
                 gap: false,
                 verdicts: Vec::new(),
             };
         };
-        if items.first_sequence > before + 1 {
+        if report.first_sequence > applied_before + 1 {
             return Outcome::Reported {
-                applied_sequence: before,
+                applied_sequence: applied_before,
                 gap: true,
                 verdicts: Vec::new(),
             };
         }
+
         let mut verdicts = Vec::new();
-        for (sequence, item) in (items.first_sequence..).zip(&items.items) {
+        for (sequence, item) in (report.first_sequence..).zip(&report.items) {
             let key = item.attempt.unwrap_or_default();
-            if sequence <= before {
-                verdicts.push((sequence, self.state.verdict_of(id, &key)));
-                continue;
+            let is_new = sequence > applied_before;
+            if is_new {
+                // A refused item consumes its number too, or all later items would wait for ever.
+                self.state.live_session_mut(session_id).applied_sequence = sequence;
+                if self.apply_report_item(session_id, &key, item) {
+                    continue;
+                }
             }
-            // A refused item consumes its number too, or all later items would wait for ever.
-            self.state
-                .sessions
-                .get_mut(&id)
-                .expect("it was looked up")
-                .applied_sequence = sequence;
-            if !self.take_up(id, &key, item) {
-                verdicts.push((sequence, self.state.verdict_of(id, &key)));
-            }
+            verdicts.push((sequence, self.state.verdict_of(session_id, &key)));
         }
-        self.promote(id);
+
+        self.state.promote_ahead_leases(session_id);
         Outcome::Reported {
-            applied_sequence: applied(self),
+            applied_sequence: self.state.sessions[&session_id].applied_sequence,
             gap: false,
             verdicts,
         }
     }
 
     /// Applies one item; returns false if the session doesn't hold the lease or publication that it reports on.
-    fn take_up(&mut self, session: u64, key: &AttemptKey, item: &ReportItem) -> bool {
+    fn apply_report_item(&mut self, session: u64, key: &AttemptKey, item: &ReportItem) -> bool {
         match &item.item {
             None => false,
-            Some(Item::Started(started)) => {
-                self.started(session, key, started.start_time_ms, &started.image_digest)
-            }
+            Some(Item::Started(started)) => self.started(session, key, started),
             Some(Item::Ready(ready)) => self.node_ready(session, key, ready),
             Some(Item::Returned(_)) => self.returned(session, key),
             Some(Item::Ended(ended)) => self.ended(session, key, ended),
             Some(Item::Published(published)) => self.published(session, key, &published.etags),
-            Some(Item::PublicationFailed(failed)) => {
-                self.publication_failed(session, key, &failed.detail, failed.retryable)
-            }
+            Some(Item::PublicationFailed(failed)) => self.publication_failed(session, key, failed),
         }
     }
 
-    fn started(
-        &mut self,
-        session: u64,
-        key: &AttemptKey,
-        start_ms: i64,
-        image_digest: &[u8],
-    ) -> bool {
-        let Some(held) = self
-            .state
-            .jobs
-            .get(key.job_id)
-            .and_then(|job| job.records.get(&key.ordinal))
-        else {
-            return false;
-        };
-        let mine = held.attempt == key.attempt
-            && held.lease().is_some_and(|lease| lease.session == session);
-        if !mine {
+    /// Notes that an attempt's process runs. Returns false if the session doesn't hold its lease.
+    fn started(&mut self, session: u64, key: &AttemptKey, started: &Started) -> bool {
+        if !self.state.holds_lease(session, key) {
             return false;
         }
         let is_metered = self.state.has(Feature::Budgets);
-        let job = self.state.jobs.get_mut(key.job_id).expect("it was found");
-        let lease = job
-            .records
-            .get_mut(&key.ordinal)
-            .and_then(|record| record.lease_mut())
-            .expect("it was found");
-        if lease.start_ms.is_some() {
+        let now_ms = self.state.time_ms;
+
+        let job = self.state.attempt_job_mut(key);
+        let lease = job.records[&key.ordinal].lease_mut().expect("it was found");
+        let is_repeat = lease.start_ms.is_some();
+        if is_repeat {
             return true;
         }
-        lease.start_ms = Some(start_ms);
+
+        lease.start_ms = Some(started.start_time_ms);
+        lease.image = image_of(&started.image_digest).map(Box::new);
         if is_metered {
-            lease.start_delay_ms =
-                u32::try_from(self.state.time_ms - lease.granted_ms).unwrap_or(u32::MAX);
+            lease.start_delay_ms = u32::try_from(now_ms - lease.granted_ms).unwrap_or(u32::MAX);
         }
-        lease.image = image_digest
-            .try_into()
-            .ok()
-            .map(proto::image::Digest)
-            .map(Box::new);
-        let ahead = lease.ahead;
+
         job.counts.leased -= 1;
         job.counts.running += 1;
-        job.started_ms.set_once(start_ms);
-        if ahead {
-            self.count_start(session, key);
+        job.started_ms.set_once(started.start_time_ms);
+
+        if lease.ahead {
+            self.state.count_ahead_start(session, key);
         }
         self.state.meter_attempt(session, key.job_id);
+
         self.events
             .push(Event::AttemptStarted { session, key: *key });
         self.touch_tasks(key.job_id, key.ordinal, 1);
         true
     }
 
-    /// Requeues the task of an attempt that was returned unstarted. This costs an attempt number, but no retry.
+    /// Takes back an attempt that was never started. Its task is queued again, which costs an attempt number but no
+    /// retry, unless it is a node or was asked to stop. Returns false if the session doesn't hold its lease.
     fn returned(&mut self, session_id: u64, key: &AttemptKey) -> bool {
         let Some(lease) = self.take_lease(session_id, key) else {
             return false;
         };
-        if let Some(session) = self.state.sessions.get_mut(&session_id) {
-            session.sated = true;
-        }
+        self.state.live_session_mut(session_id).sated = true;
         self.events.push(Event::AttemptReturned {
             session: session_id,
             key: *key,
         });
+
         let killed = lease.kill.map(|kill| kill.cause);
         let is_node = self.state.nodes_of(key.job_id) > 0;
-        // A node can't be queued again without the others, so its return counts as the loss of its worker.
-        if let Some(cause) = killed.or(is_node.then_some(Cause::WorkerLost)) {
-            let ended = Ended {
-                cause: cause as i32,
-                ..Ended::default()
-            };
-            let fact = fact_of(&lease, key, &ended, self.state.wall_ms);
-            self.end_attempt(Ending {
-                key: *key,
-                fact,
-                killed,
-                retryable: is_node,
-                manifest: None,
-            });
+        if killed.is_none() && !is_node {
+            // `take_lease` has already set the record to pending.
+            let job = self.state.jobs.get_mut(key.job_id).expect("it was found");
+            requeue(job, &mut self.state.indexes, key.job_id, key.ordinal);
+            self.touch_tasks(key.job_id, key.ordinal, 1);
             return true;
         }
-        let State { jobs, indexes, .. } = &mut *self.state;
-        let job = jobs.get_mut(key.job_id).expect("it was found");
-        // `take_lease` has already set the record to pending.
-        requeue(job, indexes, key.job_id, key.ordinal);
-        self.touch_tasks(key.job_id, key.ordinal, 1);
+
+        // A node can't be queued again without the others, so its return counts as the loss of its worker.
+        let cause = killed.unwrap_or(Cause::WorkerLost);
+        self.end_attempt(Ending {
+            key: *key,
+            fact: unreported_fact(&lease, key, cause, self.state.wall_ms),
+            killed,
+            retryable: is_node,
+            manifest: None,
+        });
         true
     }
 
+    /// Ends an attempt as its worker reports. Returns false if the session doesn't hold its lease.
     fn ended(&mut self, session_id: u64, key: &AttemptKey, ended: &Ended) -> bool {
         let Some(lease) = self.take_lease(session_id, key) else {
             return false;
         };
-        if let Some(session) = self.state.sessions.get_mut(&session_id) {
-            session.sated = false;
-        }
         let fact = fact_of(&lease, key, ended, self.state.wall_ms);
-        if let Some(descriptor) = self
-            .state
-            .sessions
-            .get(&session_id)
-            .map(|session| session.descriptor.clone())
-        {
-            self.charge(&descriptor, key.job_id, &lease, &fact);
-        }
+
+        let session = self.state.live_session_mut(session_id);
+        session.sated = false;
+        let descriptor = session.descriptor.clone();
+        self.charge(&descriptor, key.job_id, &lease, &fact);
+
         if let Some(start_ms) = fact.start_ms {
-            let job = self.state.jobs.get_mut(key.job_id).expect("it was found");
+            let job = self.state.attempt_job_mut(key);
             job.started_ms.set_once(start_ms);
         }
-        let manifest = ended
-            .manifest
-            .as_ref()
-            .filter(|manifest| !is_empty(manifest));
-        let good = fact.cause == Cause::ExitCode && fact.exit_code == 0;
-        let killed = self
-            .state
-            .stop_cause(key, ended, lease.kill.map(|kill| kill.cause));
-        let requeues = self
-            .state
-            .jobs
-            .get(key.job_id)
-            .is_some_and(|job| job.settings.requeues(fact.cause, fact.exit_code));
-        // A node's failure says nothing about its worker, since any other node may have caused it.
-        if killed.is_none() && !requeues && self.state.nodes_of(key.job_id) == 0 {
-            self.note_health(session_id, key, &fact, good);
+
+        let asked_cause = lease.kill.map(|kill| kill.cause);
+        let killed = self.state.stop_cause(key, ended, asked_cause);
+        if killed.is_none() && self.state.end_bears_on_health(key.job_id, &fact) {
+            self.note_health(session_id, key, &fact);
         }
+
         self.end_attempt(Ending {
             key: *key,
             fact,
             killed,
             retryable: ended.retryable,
-            manifest: manifest.map(|manifest| manifest.encode_to_vec().into()),
+            manifest: manifest_to_publish(ended),
         });
         true
     }
 }
 
-/// Whether a manifest lists no outputs, so that there is nothing to publish.
-fn is_empty(manifest: &Manifest) -> bool {
-    manifest.entries.is_empty() && manifest.hash.is_empty()
+/// The verdict on a session's item about a task's latest attempt; `None` if only the task's ended attempts can tell.
+fn verdict_by_phase(phase: &Phase, session: u64) -> Option<Verdict> {
+    match phase {
+        Phase::Leased(lease) if lease.session == session => Some(Verdict::Accepted),
+        Phase::Ended(end) if end.fact.session == session => Some(Verdict::Accepted),
+        Phase::Publishing(publication) => {
+            let publisher = publication.assigned.map(|(publisher, _)| publisher);
+            if publisher == Some(session) || publication.fact.session == session {
+                Some(Verdict::Accepted)
+            } else {
+                Some(Verdict::Fenced)
+            }
+        }
+        Phase::Leased(_) | Phase::Ended(_) | Phase::Pending | Phase::Backoff { .. } => None,
+    }
 }
 
-/// The fact to record for an attempt that a session reported.
-pub(super) fn fact_of(
+/// Whether a task's published outputs are those of this attempt.
+fn has_published(job: &Job, key: &AttemptKey) -> bool {
+    let Some(extra) = &job.extra else {
+        return false;
+    };
+
+    let published = extra.outputs.get(key.ordinal);
+    published.is_some_and(|published| published.attempt == key.attempt)
+}
+
+/// Whether a job has recorded the end of this attempt on this session.
+fn has_ended_on(session: u64, job: &Job, key: &AttemptKey) -> bool {
+    if key.ordinal >= job.tasks.count() {
+        return false;
+    }
+
+    job.facts(key.ordinal)
+        .iter()
+        .any(|fact| fact.attempt == key.attempt && fact.session == session)
+}
+
+/// The encoded manifest of an attempt; `None` if it lists no outputs.
+fn manifest_to_publish(ended: &Ended) -> Option<Bytes> {
+    let manifest = ended.manifest.as_ref()?;
+    if manifest.entries.is_empty() && manifest.hash.is_empty() {
+        return None;
+    }
+
+    Some(manifest.encode_to_vec().into())
+}
+
+/// The image with a reported digest; `None` if the digest is empty or has another wrong length.
+fn image_of(digest: &[u8]) -> Option<Digest> {
+    digest.try_into().ok().map(Digest)
+}
+
+/// The fact to record for an attempt that ends by `cause` without a report of its end.
+pub(super) fn unreported_fact(
     lease: &Lease,
     key: &AttemptKey,
-    ended: &Ended,
+    cause: Cause,
     wall_ms: i64,
 ) -> EndedAttempt {
-    let reported = (ended.start_time_ms != 0).then_some(ended.start_time_ms);
+    let ended = Ended {
+        cause: cause as i32,
+        ..Ended::default()
+    };
+    fact_of(lease, key, &ended, wall_ms)
+}
+
+/// The fact to record for a reported end. The lease and `wall_ms` supply what the report leaves out.
+fn fact_of(lease: &Lease, key: &AttemptKey, ended: &Ended, wall_ms: i64) -> EndedAttempt {
+    let start_ms = match ended.start_time_ms {
+        0 => lease.start_ms,
+        reported_ms => Some(reported_ms),
+    };
+    let end_ms = match ended.end_time_ms {
+        0 => wall_ms,
+        reported_ms => reported_ms,
+    };
+    let image = image_of(&ended.image_digest).or(lease.image.as_deref().copied());
+
     EndedAttempt {
         attempt: key.attempt,
         session: lease.session,
@@ -329,12 +340,8 @@ pub(super) fn fact_of(
         signal: ended.signal,
         granted_wall_ms: lease.granted_wall_ms,
         revision: lease.revision,
-        start_ms: reported.or(lease.start_ms),
-        end_ms: if ended.end_time_ms == 0 {
-            wall_ms
-        } else {
-            ended.end_time_ms
-        },
+        start_ms,
+        end_ms,
         run_ms: ended.run_ms,
         cpu_ms: ended.cpu_ms,
         max_memory_kib: ended.max_memory_kib,
@@ -342,11 +349,7 @@ pub(super) fn fact_of(
         stderr_bytes: ended.stderr_bytes,
         log_bundle: ended.log_bundle,
         log_proof: ended.log_proof[..].try_into().ok(),
-        image: ended.image_digest[..]
-            .try_into()
-            .ok()
-            .map(proto::image::Digest)
-            .or(lease.image.as_deref().copied()),
+        image,
         detail: cut(&ended.detail, limits::DETAIL_BYTES).into(),
     }
 }

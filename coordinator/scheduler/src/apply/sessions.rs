@@ -5,20 +5,23 @@ use std::sync::Arc;
 use proto::{
     ErrorReason,
     internal::{DrainWorker, ExpireSession, NoteSilence, NoteWorker, OpenSession, SetCordon},
-    v1::{AttemptKey, Cause, Ended, Machine},
+    v1::{AttemptKey, Capacity, Cause, Machine},
 };
 
-use super::{Transition, cancel::cut, ends::Ending, reports::fact_of, submit::admit_labels};
+use super::{
+    Transition, cancel::cut, ends::Ending, reports::unreported_fact, submit::admit_labels,
+};
 use crate::{
-    Code, Event, Feature, Outcome, Rejection, State,
-    job::{Job, Phase},
-    limits,
+    Code, Event, Feature, Outcome, Rejection, State, limits,
     resources::{
         session::{Health, Session, SessionHoldings, WorkerDescriptor},
         shape::Shape,
     },
     state::outcome::SessionEnd,
 };
+
+/// The length of the hash of a certificate's terms.
+const CERTIFIED_BYTES: usize = 32;
 
 impl State {
     pub(crate) fn admit_session(&self, open: &OpenSession) -> Result<(), Rejection> {
@@ -27,52 +30,37 @@ impl State {
         }
         if !open.certified.is_empty() {
             self.admit_since(Feature::CertifiedSessions.since())?;
-            if open.certified.len() != 32 {
-                return Err(Rejection::invalid(
-                    "certified",
-                    "the hash doesn't have 32 bytes",
-                ));
+            if open.certified.len() != CERTIFIED_BYTES {
+                let message = format!("the hash doesn't have {CERTIFIED_BYTES} bytes");
+                return Err(Rejection::invalid("certified", message));
             }
         }
-        for (field, name) in [
-            ("worker", &open.worker),
-            ("pool", &open.pool),
-            ("version", &open.version),
-        ] {
-            if name.len() > limits::NAME_BYTES || (field == "worker" && name.is_empty()) {
-                let most = limits::NAME_BYTES;
-                return Err(Rejection::invalid(
-                    field,
-                    format!("it has {} bytes, not 1 to {most}", name.len()),
-                ));
-            }
-        }
+
+        admit_names(open)?;
         admit_labels(&open.labels)?;
-        let Some(capacity) = &open.capacity else {
-            return Err(Rejection::invalid(
-                "capacity",
-                "the worker's capacity is missing",
-            ));
-        };
-        let shape = Shape::from(capacity);
-        if shape.cpu_milli == 0 || !shape.fits(&Shape::MOST) {
-            let message = format!("a worker with {} isn't possible", shape.describe());
-            return Err(Rejection::invalid("capacity", message));
+        admit_capacity(open.capacity.as_ref())?;
+
+        self.admit_another_session(&open.worker)?;
+        if let Some(machine) = &open.machine {
+            admit_texts(machine)?;
+            self.admit_machine(&open.worker, machine)?;
         }
-        if self.sessions.len() >= limits::SESSIONS
-            && !self.indexes.workers.contains_key(open.worker.as_str())
-        {
-            let message = format!(
-                "{} workers have joined, which is the limit",
-                self.sessions.len()
-            );
-            return Err(Rejection::exhausted(
-                ErrorReason::TooManySessions,
-                "worker",
-                message,
-            ));
+        Ok(())
+    }
+
+    /// Refuses a new worker if the grid has as many as it may. A worker that replaces its own session adds none.
+    fn admit_another_session(&self, worker: &str) -> Result<(), Rejection> {
+        let count = self.sessions.len();
+        if count < limits::SESSIONS || self.indexes.workers.contains_key(worker) {
+            return Ok(());
         }
-        self.admit_machine(&open.worker, open.machine.as_ref())
+
+        let message = format!("{count} workers have joined, which is the limit");
+        Err(Rejection::exhausted(
+            ErrorReason::TooManySessions,
+            "worker",
+            message,
+        ))
     }
 
     pub(crate) fn admit_expiry(&self, expire: &ExpireSession) -> Result<(), Rejection> {
@@ -85,48 +73,49 @@ impl State {
 
     pub(crate) fn admit_note(&self, note: &NoteWorker) -> Result<(), Rejection> {
         self.admit_for_session(note.session)?;
-        note.archives
-            .map_or(Ok(()), |_| self.admit_since(Feature::ArchivesLabel.since()))?;
-        note.results
-            .map_or(Ok(()), |_| self.admit_since(Feature::ResultsLabel.since()))?;
-        note.machine.as_ref().map_or(Ok(()), admit_texts)
+
+        if note.archives.is_some() {
+            self.admit_since(Feature::ArchivesLabel.since())?;
+        }
+        if note.results.is_some() {
+            self.admit_since(Feature::ResultsLabel.since())?;
+        }
+        if let Some(machine) = &note.machine {
+            admit_texts(machine)?;
+        }
+        Ok(())
     }
 
     /// Refuses a machine while another machine has a session under the same name: that session's tasks are certain to
     /// be dead only when it ends. On the same machine, the keeper has already killed them.
-    fn admit_machine(&self, worker: &str, machine: Option<&Machine>) -> Result<(), Rejection> {
-        let Some(machine) = machine else {
+    fn admit_machine(&self, worker: &str, machine: &Machine) -> Result<(), Rejection> {
+        let Some((_, Some(holder))) = self.session_of(worker) else {
             return Ok(());
         };
-        admit_texts(machine)?;
-        match self.session_of(worker) {
-            Some((_, Some(holder))) if holder.id != machine.id => {
-                let message = format!(
-                    "worker `{worker}` has a session already, on the machine `{}`, whose tasks may still run",
-                    holder.host
-                );
-                let hint = "this one joins when that session is over; if both are to work, give each a certificate of \
-                            its own name with `millgrid cluster issue-cert`";
-                Err(Rejection::conflict(ErrorReason::NameTaken, message).hint(hint))
-            }
-            _ => Ok(()),
+        if holder.id == machine.id {
+            return Ok(());
         }
+
+        let message = format!(
+            "worker `{worker}` has a session already, on the machine `{}`, whose tasks may still run",
+            holder.host
+        );
+        let hint = "this one joins when that session is over; if both are to work, give each a certificate of \
+                    its own name with `millgrid cluster issue-cert`";
+        Err(Rejection::conflict(ErrorReason::NameTaken, message).hint(hint))
     }
 
     /// The session that lives under a worker's name, and the machine that it belongs to, where that is known.
     pub fn session_of(&self, worker: &str) -> Option<(u64, Option<&Machine>)> {
         let id = *self.indexes.workers.get(worker)?;
-        self.sessions
-            .get(&id)
-            .map(|session| (id, session.descriptor.machine.as_ref()))
+        let session = self.sessions.get(&id)?;
+        Some((id, session.descriptor.machine.as_ref()))
     }
 
     /// The hash of the certificate's terms that a living session was opened with, if it was recorded.
     pub fn certified(&self, session: u64) -> Option<&[u8]> {
-        self.sessions
-            .get(&session)
-            .map(|session| &session.descriptor.certified[..])
-            .filter(|hash| !hash.is_empty())
+        let hash = &self.sessions.get(&session)?.descriptor.certified;
+        if hash.is_empty() { None } else { Some(hash) }
     }
 
     /// The number of the next session.
@@ -134,33 +123,37 @@ impl State {
         self.session_workers.len() as u64 + 1
     }
 
+    /// A session that is known to live.
+    pub(super) fn live_session_mut(&mut self, id: u64) -> &mut Session {
+        self.sessions.get_mut(&id).expect("it was looked up")
+    }
+
+    /// Refuses a command for a session that has ended or never existed.
     pub(crate) fn admit_for_session(&self, session: u64) -> Result<(), Rejection> {
         if self.sessions.contains_key(&session) {
             return Ok(());
         }
-        if session == 0 || session > self.session_workers.len() as u64 {
-            let message = format!("there is no session {session}");
-            return Err(Rejection::new(
-                Code::NotFound,
-                ErrorReason::SessionNotFound,
-                "session",
-                message,
-            ));
+
+        let has_existed = (1..self.next_session()).contains(&session);
+        if has_existed {
+            return Err(session_ended(format!("session {session} has ended")));
         }
-        let message = format!("session {session} has ended");
-        Err(Rejection::conflict(ErrorReason::SessionEnded, message).hint("open a new session"))
+
+        let message = format!("there is no session {session}");
+        Err(Rejection::new(
+            Code::NotFound,
+            ErrorReason::SessionNotFound,
+            "session",
+            message,
+        ))
     }
 
     pub(crate) fn admit_cordon(&self, set: &SetCordon) -> Result<(), Rejection> {
-        let Some(session) = self
-            .indexes
-            .workers
-            .get(set.worker.as_str())
-            .and_then(|id| self.sessions.get(id))
-        else {
+        let Some(id) = self.indexes.workers.get(set.worker.as_str()) else {
             return Err(worker_not_found(&set.worker));
         };
-        if !set.cordoned && session.draining.is_some() {
+
+        if !set.cordoned && self.sessions[id].draining.is_some() {
             let message = format!("worker `{}` is draining, which can't be undone", set.worker);
             return Err(Rejection::conflict(ErrorReason::WorkerDraining, message)
                 .hint("restart the worker to return it to service"));
@@ -169,19 +162,56 @@ impl State {
     }
 
     pub(crate) fn admit_drain(&self, drain: &DrainWorker) -> Result<(), Rejection> {
-        match self.indexes.workers.get(drain.worker.as_str()) {
-            Some(session) if drain.session == 0 || drain.session == *session => Ok(()),
-            Some(_) => {
-                let message = format!(
-                    "session {} of worker `{}` has ended",
-                    drain.session, drain.worker
-                );
-                Err(Rejection::conflict(ErrorReason::SessionEnded, message)
-                    .hint("open a new session"))
-            }
-            None => Err(worker_not_found(&drain.worker)),
+        let worker = drain.worker.as_str();
+        let Some(&current) = self.indexes.workers.get(worker) else {
+            return Err(worker_not_found(worker));
+        };
+
+        if is_asked_by_worker(drain) && drain.session != current {
+            let message = format!("session {} of worker `{worker}` has ended", drain.session);
+            return Err(session_ended(message));
+        }
+        Ok(())
+    }
+}
+
+/// Bounds the length of a joining worker's name, pool and version. Only the name must not be empty.
+fn admit_names(open: &OpenSession) -> Result<(), Rejection> {
+    if open.worker.is_empty() {
+        return Err(wrong_length("worker", &open.worker));
+    }
+
+    let names = [
+        ("worker", &open.worker),
+        ("pool", &open.pool),
+        ("version", &open.version),
+    ];
+    for (field, name) in names {
+        if name.len() > limits::NAME_BYTES {
+            return Err(wrong_length(field, name));
         }
     }
+    Ok(())
+}
+
+fn wrong_length(field: &'static str, name: &str) -> Rejection {
+    let most = limits::NAME_BYTES;
+    let message = format!("it has {} bytes, not 1 to {most}", name.len());
+    Rejection::invalid(field, message)
+}
+
+fn admit_capacity(capacity: Option<&Capacity>) -> Result<(), Rejection> {
+    let Some(capacity) = capacity else {
+        let message = "the worker's capacity is missing";
+        return Err(Rejection::invalid("capacity", message));
+    };
+
+    let shape = Shape::from(capacity);
+    if shape.cpu_milli == 0 || !shape.fits(&Shape::MOST) {
+        let message = format!("a worker with {} isn't possible", shape.describe());
+        return Err(Rejection::invalid("capacity", message));
+    }
+    Ok(())
 }
 
 /// Bounds the length of a machine's identifiers, because they are kept in the state.
@@ -207,28 +237,33 @@ fn worker_not_found(name: &str) -> Rejection {
     .hint("list them with `millgrid worker ls`")
 }
 
+fn session_ended(message: String) -> Rejection {
+    Rejection::conflict(ErrorReason::SessionEnded, message).hint("open a new session")
+}
+
+/// Whether the worker itself asks to be drained, because its machine is going away. An operator names no session.
+fn is_asked_by_worker(drain: &DrainWorker) -> bool {
+    drain.session != 0
+}
+
 impl Transition<'_> {
+    /// Opens a session for a worker, and ends any that lives under the same name.
     pub fn open_session(&mut self, open: &OpenSession) -> Outcome {
         let id = self.state.next_session();
-        if let Some(old) = self
-            .state
-            .indexes
-            .workers
-            .get(open.worker.as_str())
-            .copied()
-        {
+        if let Some(&old) = self.state.indexes.workers.get(open.worker.as_str()) {
             self.end_session(old, SessionEnd::Replaced(id));
         }
-        let descriptor = self
-            .state
-            .with_pool_labels(WorkerDescriptor::of(open, self.state.wall_ms));
+
+        let declared = WorkerDescriptor::of(open, self.state.wall_ms);
+        let descriptor = self.state.with_pool_labels(declared);
         let worker = descriptor.worker.clone();
+
         // The worker of a retired machine may join again, but gets no tasks.
-        let retired = self.join_machine(&descriptor);
+        let is_retired = self.state.join_machine(&descriptor);
         let session = Session {
             descriptor: Arc::new(descriptor),
             silent_since_ms: None,
-            draining: retired.then(|| "its machine goes".into()),
+            draining: is_retired.then(|| "its machine goes".into()),
             cordoned: None,
             full_disk: None,
             rival: None,
@@ -238,9 +273,11 @@ impl Transition<'_> {
             claims: Vec::new(),
             holds: SessionHoldings::default(),
         };
+
         self.state.sessions.insert(id, session);
         self.state.session_workers.push_back(worker.clone());
         self.state.indexes.workers.insert(worker, id);
+
         self.events.push(Event::SessionOpened {
             session: id,
             worker: open.worker.clone(),
@@ -254,47 +291,46 @@ impl Transition<'_> {
         Outcome::Nothing
     }
 
+    /// Ends a session, if it lives. Its attempts are lost, and its publications wait for another session.
     pub(super) fn end_session(&mut self, id: u64, reason: SessionEnd) {
         let Some(session) = self.state.sessions.remove(&id) else {
             return;
         };
-        let worker = session.descriptor.worker.clone();
-        self.state.indexes.workers.remove(&worker);
-        self.state
-            .indexes
-            .quarantines
-            .remove(&(session.health.evidence.review_ms, id));
-        let detail: Box<str> = cut(
-            &format!("worker `{worker}`: {reason}"),
-            limits::DETAIL_BYTES,
-        )
-        .into();
+        let worker = &session.descriptor.worker;
+        self.state.indexes.workers.remove(worker);
+        let review = (session.health.evidence.review_ms, id);
+        self.state.indexes.quarantines.remove(&review);
+
+        let detail = format!("worker `{worker}`: {reason}");
         self.events.push(Event::SessionEnded {
             session: id,
             worker: worker.to_string(),
             reason,
         });
-        for (job_id, ordinal) in session.holds.leases {
-            let attempt = self
-                .state
-                .jobs
-                .get(job_id)
-                .map_or(0, |job: &Job| job.attempt_of(ordinal));
+
+        self.lose_session_attempts(id, &session, cut(&detail, limits::DETAIL_BYTES));
+        for (job_id, ordinal) in session.holds.publications {
+            self.state.orphan_publication(job_id, ordinal);
+        }
+    }
+
+    /// Ends every attempt of a session that was removed, with the cause `worker_lost` and this detail.
+    fn lose_session_attempts(&mut self, id: u64, session: &Session, detail: &str) {
+        for &(job_id, ordinal) in &session.holds.leases {
+            let job = self.state.jobs.get(job_id).expect("a lease is of a job");
             let key = AttemptKey {
                 job_id,
                 ordinal,
-                attempt,
+                attempt: job.attempt_of(ordinal),
             };
             let lease = self
                 .take_lease(id, &key)
                 .expect("a session holds its leases");
-            let lost = Ended {
-                cause: Cause::WorkerLost as i32,
-                ..Ended::default()
-            };
-            let mut fact = fact_of(&lease, &key, &lost, self.state.wall_ms);
-            fact.detail = detail.clone();
+
+            let mut fact = unreported_fact(&lease, &key, Cause::WorkerLost, self.state.wall_ms);
+            fact.detail = detail.into();
             self.charge(&session.descriptor, job_id, &lease, &fact);
+
             self.end_attempt(Ending {
                 key,
                 fact,
@@ -303,141 +339,117 @@ impl Transition<'_> {
                 manifest: None,
             });
         }
-        for (job_id, ordinal) in session.holds.publications {
-            let job = self
-                .state
-                .jobs
-                .get_mut(job_id)
-                .expect("a publication is of a job");
-            let record = job
-                .records
-                .get_mut(&ordinal)
-                .expect("a publication has a record");
-            if let Phase::Publishing(publication) = &mut record.phase {
-                Arc::make_mut(publication).assigned = None;
-                self.state.indexes.orphans.insert((job_id, ordinal));
-            }
-        }
     }
 
+    /// Notes that a worker has fallen silent, or that it was heard again.
     pub fn note_silence(&mut self, note: &NoteSilence) -> Outcome {
-        let session = self
-            .state
-            .sessions
-            .get_mut(&note.session)
-            .expect("it was looked up");
-        if session.silent_since_ms.is_some() != note.silent {
-            session.silent_since_ms = note.silent.then_some(self.state.time_ms);
-            let draining = !session.accepts();
-            self.events.push(Event::SessionChanged {
-                session: note.session,
-                silent: note.silent,
-                draining,
-            });
+        let now_ms = self.state.time_ms;
+        let session = self.state.live_session_mut(note.session);
+
+        let was_silent = session.silent_since_ms.is_some();
+        if note.silent != was_silent {
+            session.silent_since_ms = note.silent.then_some(now_ms);
+            self.announce_session_change(note.session);
         }
         Outcome::Nothing
     }
 
-    /// Records or clears a worker's problems: a full disk, or another machine that claims its name.
+    /// Records or clears a worker's problems: a full disk, or another machine that claims its name. Also updates what an
+    /// upgrade of its agent changes: its machine, if that wasn't known, and the labels of its features.
     pub fn note_worker(&mut self, note: &NoteWorker) -> Outcome {
-        let session = self
-            .state
-            .sessions
-            .get_mut(&note.session)
-            .expect("it was looked up");
-        if let (None, Some(machine)) = (&session.descriptor.machine, &note.machine) {
+        let session = self.state.live_session_mut(note.session);
+
+        if session.descriptor.machine.is_none()
+            && let Some(machine) = &note.machine
+        {
             Arc::make_mut(&mut session.descriptor).machine = Some(machine.clone());
         }
-        for (label, supported) in [
-            (proto::archives::LABEL, note.archives),
-            (proto::results::LABEL, note.results),
-        ] {
-            let Some(supported) = supported else { continue };
-            let labels = &mut Arc::make_mut(&mut session.descriptor).labels;
-            labels.remove(label);
-            labels.extend(supported.then(|| (label.to_owned(), "on".to_owned())));
+        if let Some(is_supported) = note.archives {
+            set_feature_label(session, proto::archives::LABEL, is_supported);
         }
-        let noted =
-            |text: &str| (!text.is_empty()).then(|| Arc::from(cut(text, limits::REASON_BYTES)));
-        let now = (noted(&note.full_disk), noted(&note.rival));
-        if (&session.full_disk, &session.rival) != (&now.0, &now.1)
-            || note.archives.or(note.results).is_some()
-        {
-            (session.full_disk, session.rival) = now;
-            let silent = session.silent_since_ms.is_some();
-            let draining = !session.accepts();
-            self.events.push(Event::SessionChanged {
-                session: note.session,
-                silent,
-                draining,
-            });
+        if let Some(is_supported) = note.results {
+            set_feature_label(session, proto::results::LABEL, is_supported);
+        }
+
+        let full_disk = noted_problem(&note.full_disk);
+        let rival = noted_problem(&note.rival);
+        let changes_problems = session.full_disk != full_disk || session.rival != rival;
+        session.full_disk = full_disk;
+        session.rival = rival;
+
+        let sets_labels = note.archives.is_some() || note.results.is_some();
+        if changes_problems || sets_labels {
+            self.announce_session_change(note.session);
         }
         Outcome::Nothing
     }
 
-    /// Cordons a worker, or lifts both its cordon and its quarantine.
+    /// Cordons a worker, or lifts both its cordon and its quarantine. A worker that is cordoned already keeps its reason.
     pub fn set_cordon(&mut self, set: &SetCordon) -> Outcome {
-        let id = *self
-            .state
-            .indexes
-            .workers
-            .get(set.worker.as_str())
-            .expect("it was looked up");
-        let session = self
-            .state
-            .sessions
-            .get_mut(&id)
-            .expect("a worker's session lives");
+        let id = self.state.indexes.workers[set.worker.as_str()];
+        let session = self.state.live_session_mut(id);
+
         if set.cordoned {
-            session
-                .cordoned
-                .get_or_insert_with(|| cut(&set.reason, limits::REASON_BYTES).into());
+            let reason = cut(&set.reason, limits::REASON_BYTES);
+            session.cordoned.get_or_insert_with(|| reason.into());
         } else {
-            self.state
-                .indexes
-                .quarantines
-                .remove(&(session.health.evidence.review_ms, id));
-            (session.cordoned, session.health) = (None, Health::default());
+            let review = (session.health.evidence.review_ms, id);
+            session.cordoned = None;
+            session.health = Health::default();
+            self.state.indexes.quarantines.remove(&review);
         }
-        let silent = session.silent_since_ms.is_some();
-        let draining = !session.accepts();
-        self.events.push(Event::SessionChanged {
-            session: id,
-            silent,
-            draining,
-        });
+
+        self.announce_session_change(id);
         Outcome::Worker(set.worker.clone())
     }
 
+    /// Gives a worker no more tasks. If its machine is going away, the multi-node jobs on it are stopped at once.
     pub fn drain(&mut self, drain: &DrainWorker) -> Outcome {
-        let id = *self
-            .state
-            .indexes
-            .workers
-            .get(drain.worker.as_str())
-            .expect("it was looked up");
-        let session = self
-            .state
-            .sessions
-            .get_mut(&id)
-            .expect("a worker's session lives");
+        let id = self.state.indexes.workers[drain.worker.as_str()];
+        let session = self.state.live_session_mut(id);
         let reason = cut(&drain.reason, limits::REASON_BYTES);
-        let new = match session.draining.as_deref() {
+
+        let sets_reason = match session.draining.as_deref() {
             None => true,
-            // The worker's own reason (its machine is going away) replaces an operator's.
-            Some(old) => drain.session != 0 && old != reason,
+            // The worker's own reason replaces an operator's.
+            Some(old_reason) => is_asked_by_worker(drain) && old_reason != reason,
         };
-        if new {
+        if sets_reason {
             session.draining = Some(reason.into());
-            self.events.push(Event::SessionChanged {
-                session: id,
-                silent: session.silent_since_ms.is_some(),
-                draining: true,
-            });
+            self.announce_session_change(id);
         }
-        if drain.session != 0 {
+
+        if is_asked_by_worker(drain) {
             self.stop_gangs_on(id);
         }
         Outcome::Worker(drain.worker.clone())
     }
+
+    /// Emits the event that says whether a live session is silent now, and whether it gets tasks.
+    pub(super) fn announce_session_change(&mut self, id: u64) {
+        let session = &self.state.sessions[&id];
+        self.events.push(Event::SessionChanged {
+            session: id,
+            silent: session.silent_since_ms.is_some(),
+            draining: !session.accepts(),
+        });
+    }
+}
+
+/// Sets or removes the label that says that a session's agent supports a feature.
+fn set_feature_label(session: &mut Session, label: &str, is_supported: bool) {
+    let labels = &mut Arc::make_mut(&mut session.descriptor).labels;
+    if is_supported {
+        labels.insert(label.to_owned(), "on".to_owned());
+    } else {
+        labels.remove(label);
+    }
+}
+
+/// The description of a problem as it is stored; `None` for an empty one, which clears the problem.
+fn noted_problem(description: &str) -> Option<Arc<str>> {
+    if description.is_empty() {
+        return None;
+    }
+    Some(cut(description, limits::REASON_BYTES).into())
 }

@@ -2,200 +2,328 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::internal::preempt;
+use proto::{internal::preempt, v1::AttemptKey};
 
 use crate::{
     State,
-    job::{Job, Phase},
+    apply::grants::grown_memory_mib,
+    job::Job,
     limits,
-    resources::shape::Shape,
+    resources::{session::Session, shape::Shape},
     sharing::{
-        preemption::{EvictionRight, RemainingLoad},
-        queue::Load,
+        preemption::{EvictionRight, RemainingLoad, Victim},
+        queue::{Load, Queue},
     },
 };
-
-/// A claim that was found valid.
-pub(super) struct ValidClaim {
-    pub shape: Shape,
-    /// For each victim, its job and the ordinals of its leases.
-    pub victims: Vec<(u64, Vec<u32>)>,
-}
 
 /// The claims that exist and the load that stays, while the claims of one command are checked one after the other.
 pub(super) struct Review<'s> {
     state: &'s State,
-    staying: RemainingLoad<'s>,
     /// The claims of each queue, as a load.
-    claimed: BTreeMap<&'s str, Load>,
-    /// The number of claims of each job, and of each of its tasks whose memory has grown.
-    claims: BTreeMap<(u64, Option<u32>), u32>,
-    /// By session: the room that is free or will be, and the part of it that is claimed.
-    capacities: BTreeMap<u64, (Shape, Shape)>,
-    taken: BTreeSet<(u64, u32)>,
+    claimed_loads: BTreeMap<&'s str, Load>,
+    claim_counts: BTreeMap<Claimant, u32>,
+    /// The effects of the claims that were approved so far.
+    approved: ClaimEffects<'s>,
+}
+
+/// A claim that was found valid.
+pub(super) struct ValidClaim {
+    /// The resources of each task that claims.
+    pub shape: Shape,
+    pub victims: Vec<VictimTasks>,
+}
+
+/// The leased tasks that one eviction stops: a single task, or the nodes of a multi-node job.
+pub(super) struct VictimTasks {
+    pub job_id: u64,
+    pub ordinals: Vec<u32>,
+}
+
+/// The queued tasks of a job, or one of them whose memory request has grown.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Claimant {
+    job_id: u64,
+    grown: Option<u32>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct TaskId {
+    job_id: u64,
+    ordinal: u32,
+}
+
+/// What claims would change. A claim collects its effects apart, so that an invalid one leaves no trace.
+struct ClaimEffects<'s> {
+    /// The load that the victims' queues keep.
+    staying: RemainingLoad<'s>,
+    victims: BTreeSet<TaskId>,
+    /// The sessions on which capacity is freed or claimed.
+    capacities: BTreeMap<u64, SessionCapacity>,
+}
+
+#[derive(Clone, Copy)]
+struct SessionCapacity {
+    /// The capacity that is free, or will be once the victims have stopped.
+    available: Shape,
+    /// The part of it that is claimed.
+    claimed: Shape,
 }
 
 impl<'s> Review<'s> {
+    /// Begins with the claims that the sessions have.
     pub fn new(state: &'s State) -> Self {
-        let mut claimed = BTreeMap::<&str, Load>::new();
-        let mut claims = BTreeMap::new();
-        for claim in state.sessions.values().flat_map(|session| &session.claims) {
-            let Some(job) = state.jobs.get(claim.job) else {
-                continue;
-            };
-            claimed
-                .entry(&job.settings.queue)
-                .or_default()
-                .lease(&claim.shape, false);
-            *claims.entry((claim.job, claim.grown)).or_default() += 1;
-        }
-        Self {
+        let mut review = Self {
             state,
-            staying: RemainingLoad::of(state),
-            claimed,
-            claims,
-            capacities: BTreeMap::new(),
-            taken: BTreeSet::new(),
+            claimed_loads: BTreeMap::new(),
+            claim_counts: BTreeMap::new(),
+            approved: ClaimEffects::new(RemainingLoad::of(state)),
+        };
+
+        for claim in state.sessions.values().flat_map(|session| &session.claims) {
+            if let Some(job) = state.jobs.get(claim.job) {
+                let claimant = Claimant {
+                    job_id: claim.job,
+                    grown: claim.grown,
+                };
+                review.count_claims(job, claimant, &claim.shape, 1);
+            }
         }
+        review
     }
 
     /// Checks a claim against the rules, and counts it if it is valid.
-    pub fn approve(&mut self, asked: &preempt::Claim) -> Option<ValidClaim> {
-        let state = self.state;
-        let job = state.jobs.get(asked.job_id)?;
-        let name = &*job.settings.queue;
-        let count = asked.sessions.len() as u32;
-        let shape = self.shape_of(job, asked)?;
-        let queue = state
-            .queues
-            .get(name)
-            .filter(|queue| queue.may_evict && !queue.paused)?;
-        let claimed = self.claimed.get(name).copied().unwrap_or_default();
-        let mut load = queue.load;
-        load.running += claimed.running;
-        load.used.add(&claimed.used);
-        let allowed = queue
-            .remaining_capacity(&load, &shape)
-            .min(queue.quotas.remaining_capacity(
-                &job.settings.owner,
-                &queue.load_of(&job.settings.owner),
-                &shape,
-            ))
-            .min(
-                state
-                    .licenses
-                    .remaining_capacity(&job.settings.requirements.licenses),
-            )
-            .min((limits::CLAIMS_OF_A_QUEUE as u64).saturating_sub(claimed.running));
-        if u64::from(count) > allowed {
+    pub fn approve(&mut self, claim: &preempt::Claim) -> Option<ValidClaim> {
+        let job = self.state.jobs.get(claim.job_id)?;
+        let shape = claimed_shape(job, claim)?;
+        let claimant = Claimant {
+            job_id: claim.job_id,
+            grown: claim.grown,
+        };
+        let count = claim.sessions.len() as u32;
+
+        if !self.has_unclaimed_tasks(job, claimant, count) {
+            return None;
+        }
+        let right = self.eviction_right(job, &shape, count)?;
+
+        let mut effects = ClaimEffects::new(self.approved.staying.clone());
+        let victims = self.take_victims(&mut effects, job, &right, &claim.victims)?;
+        if !self.claim_capacity(&mut effects, job, &shape, &claim.sessions) {
             return None;
         }
 
-        let grounds = EvictionRight::new(name, queue, &load.with(&shape, count), &shape);
-        let ancestors = state.ancestors(job.text.spec());
-        let mut staying = self.staying.clone();
-        let mut taken = BTreeSet::new();
-        let mut victims = Vec::new();
-        let mut capacities = BTreeMap::new();
-        for key in &asked.victims {
-            // An attempt that has ended or is stopping needs no eviction. The check of the room decides.
-            let victim = state
-                .victim(key.job_id, key.ordinal)
-                .filter(|victim| victim.key.attempt == key.attempt);
-            let Some(victim) = victim else { continue };
-            let task = (victim.key.job_id, victim.key.ordinal);
-            if self.taken.contains(&task) || !taken.insert(task) {
-                continue;
-            }
-            let allowed = grounds.hold_against(&victim.job.settings.queue, victim.queue)
-                && victim.safe_until_ms <= state.time_ms
-                && !victim.is_among(&ancestors);
-            if !allowed || !staying.remove(&victim) {
-                return None;
-            }
-            for (_, lease) in victim.leases() {
-                self.session_capacity(&mut capacities, lease.session)?
-                    .0
-                    .add(&victim.shape());
-            }
-            victims.push((
-                key.job_id,
-                victim.leases().map(|(ordinal, _)| ordinal).collect(),
-            ));
-        }
-        for id in &asked.sessions {
-            state.sessions.get(id).filter(|session| {
-                session.accepts()
-                    && job
-                        .settings
-                        .requirements
-                        .unmet(&session.descriptor)
-                        .is_none()
-            })?;
-            let (capacity, claimed) = self.session_capacity(&mut capacities, *id)?;
-            claimed.add(&shape);
-            if !claimed.fits(capacity) {
-                return None;
-            }
-        }
-
-        self.staying = staying;
-        self.taken.extend(taken);
-        self.capacities.extend(capacities);
-        self.claimed.insert(name, claimed.with(&shape, count));
-        *self.claims.entry((asked.job_id, asked.grown)).or_default() += count;
+        self.approved.merge(effects);
+        self.count_claims(job, claimant, &shape, count);
         Some(ValidClaim { shape, victims })
     }
 
-    /// The resources of each claimant, if the job has that many tasks that wait and have no claim yet.
-    fn shape_of(&self, job: &Job, asked: &preempt::Claim) -> Option<Shape> {
-        let (waiting, memory_mib) = match asked.grown {
-            None => (job.counts.pending, 0),
-            Some(ordinal) => {
-                let record = job
-                    .records
-                    .get(&ordinal)
-                    .filter(|record| matches!(record.phase, Phase::Pending))?;
-                (u32::from(record.memory_mib > 0), record.memory_mib)
-            }
-        };
-        let claims = self
-            .claims
-            .get(&(asked.job_id, asked.grown))
-            .copied()
-            .unwrap_or_default();
-        let count = asked.sessions.len() as u32;
+    /// Whether `count` more tasks wait that have no claim yet. A multi-node job must claim for all its nodes at once.
+    fn has_unclaimed_tasks(&self, job: &Job, claimant: Claimant, count: u32) -> bool {
         let nodes = job.settings.nodes();
-        let waits =
-            job.startable() && count > 0 && claims + count <= waiting.min(job.remaining_capacity());
-        let shape = job
-            .settings
-            .requirements
-            .shapes
-            .get(asked.alternative as usize)?;
-        let shape = Shape {
-            memory_mib: shape.memory_mib.max(memory_mib),
-            ..*shape
+        let splits_gang = nodes > 1 && count != nodes;
+        if count == 0 || splits_gang || !job.startable() {
+            return false;
+        }
+
+        let waiting = match claimant.grown {
+            Some(_) => 1,
+            None => job.counts.pending,
         };
-        (waits && (nodes <= 1 || count == nodes)).then_some(shape)
+        let claimed = self.claim_counts.get(&claimant).copied().unwrap_or(0);
+        claimed + count <= waiting.min(job.remaining_capacity())
     }
 
-    /// A session's entry in `capacities`, the copy that one claim changes.
-    fn session_capacity<'r>(
-        &self,
-        capacities: &'r mut BTreeMap<u64, (Shape, Shape)>,
-        id: u64,
-    ) -> Option<&'r mut (Shape, Shape)> {
-        let session = self.state.sessions.get(&id)?;
-        let from_state = || {
-            let mut capacity = session.free();
-            capacity.add(&self.state.leaving(session).0);
-            (capacity, session.claimed())
-        };
-        Some(
-            capacities
-                .entry(id)
-                .or_insert_with(|| self.capacities.get(&id).copied().unwrap_or_else(from_state)),
-        )
+    /// A job's right to evict for `count` tasks; `None` if its queue may not evict, or could not start them afterwards.
+    fn eviction_right(&self, job: &'s Job, shape: &Shape, count: u32) -> Option<EvictionRight<'s>> {
+        let name = &*job.settings.queue;
+        let queue = self.state.queues.get(name)?;
+        if !queue.may_evict || queue.paused {
+            return None;
+        }
+
+        let claimed = self.claimed_loads.get(name).copied().unwrap_or_default();
+        let mut load = queue.load;
+        load.running += claimed.running;
+        load.used.add(&claimed.used);
+
+        let has_too_many_claims =
+            claimed.running + u64::from(count) > limits::CLAIMS_OF_A_QUEUE as u64;
+        if has_too_many_claims || u64::from(count) > self.startable_tasks(job, shape, queue, &load)
+        {
+            return None;
+        }
+
+        Some(EvictionRight::new(
+            name,
+            queue,
+            &load.with(shape, count),
+            shape,
+        ))
     }
+
+    /// The number of further tasks that the queue's limits at `load`, the owner's quota and the licenses allow.
+    fn startable_tasks(&self, job: &Job, shape: &Shape, queue: &Queue, load: &Load) -> u64 {
+        let owner = &job.settings.owner;
+        let licenses = &job.settings.requirements.licenses;
+
+        let by_limits = queue.remaining_capacity(load, shape);
+        let by_quota = queue
+            .quotas
+            .remaining_capacity(owner, &queue.load_of(owner), shape);
+        let by_licenses = self.state.licenses.remaining_capacity(licenses);
+        by_limits.min(by_quota).min(by_licenses)
+    }
+
+    /// Adds the eviction of these attempts for `job` to `effects`; `None` if one of them may not be evicted.
+    fn take_victims(
+        &self,
+        effects: &mut ClaimEffects<'s>,
+        job: &Job,
+        right: &EvictionRight<'_>,
+        keys: &[AttemptKey],
+    ) -> Option<Vec<VictimTasks>> {
+        let ancestors = self.state.ancestors(job.text.spec());
+        let mut victims = Vec::new();
+
+        for key in keys {
+            // An attempt that has ended or is stopping needs no eviction. The check of the capacity decides.
+            let Some(victim) = self.current_victim(key) else {
+                continue;
+            };
+            let task = TaskId {
+                job_id: victim.key.job_id,
+                ordinal: victim.key.ordinal,
+            };
+            if self.approved.victims.contains(&task) || effects.victims.contains(&task) {
+                continue;
+            }
+
+            let has_right = right.hold_against(&victim.job.settings.queue, victim.queue);
+            let is_protected = victim.safe_until_ms > self.state.time_ms;
+            if !has_right || is_protected || victim.is_among(&ancestors) {
+                return None;
+            }
+            let keeps_guarantee = effects.staying.remove(&victim);
+            if !keeps_guarantee {
+                return None;
+            }
+
+            effects.victims.insert(task);
+            victims.push(self.free_capacity_of(effects, &victim)?);
+        }
+        Some(victims)
+    }
+
+    /// The victim that an attempt is or belongs to, if that attempt is still its task's current one.
+    fn current_victim(&self, key: &AttemptKey) -> Option<Victim<'s>> {
+        let victim = self.state.victim(key.job_id, key.ordinal)?;
+        (victim.key.attempt == key.attempt).then_some(victim)
+    }
+
+    /// Adds the capacity of a victim's leases to `effects`, and lists its tasks. `None` if a lease has no session.
+    fn free_capacity_of(
+        &self,
+        effects: &mut ClaimEffects<'s>,
+        victim: &Victim<'_>,
+    ) -> Option<VictimTasks> {
+        let mut ordinals = Vec::new();
+        for (ordinal, lease) in victim.leases() {
+            let session = self.state.sessions.get(&lease.session)?;
+            let capacity = self.capacity_in(effects, lease.session, session);
+            capacity.available.add(&victim.shape());
+            ordinals.push(ordinal);
+        }
+
+        Some(VictimTasks {
+            job_id: victim.key.job_id,
+            ordinals,
+        })
+    }
+
+    /// Adds a claim of one `shape` on each session to `effects`. Returns false if a session can't take its task.
+    fn claim_capacity(
+        &self,
+        effects: &mut ClaimEffects<'s>,
+        job: &Job,
+        shape: &Shape,
+        session_ids: &[u64],
+    ) -> bool {
+        let requirements = &job.settings.requirements;
+        for id in session_ids {
+            let Some(session) = self.state.sessions.get(id) else {
+                return false;
+            };
+            if !session.accepts() || requirements.unmet(&session.descriptor).is_some() {
+                return false;
+            }
+
+            let capacity = self.capacity_in(effects, *id, session);
+            capacity.claimed.add(shape);
+            if !capacity.claimed.fits(&capacity.available) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// A session's entry in one claim's `effects`. It begins as the approved claims have left the session.
+    fn capacity_in<'e>(
+        &self,
+        effects: &'e mut ClaimEffects<'s>,
+        id: u64,
+        session: &Session,
+    ) -> &'e mut SessionCapacity {
+        let entry = effects.capacities.entry(id);
+        entry.or_insert_with(|| match self.approved.capacities.get(&id) {
+            Some(capacity) => *capacity,
+            None => SessionCapacity::of(self.state, session),
+        })
+    }
+
+    fn count_claims(&mut self, job: &'s Job, claimant: Claimant, shape: &Shape, count: u32) {
+        let load = self.claimed_loads.entry(&job.settings.queue).or_default();
+        *load = load.with(shape, count);
+        *self.claim_counts.entry(claimant).or_default() += count;
+    }
+}
+
+impl<'s> ClaimEffects<'s> {
+    fn new(staying: RemainingLoad<'s>) -> Self {
+        Self {
+            staying,
+            victims: BTreeSet::new(),
+            capacities: BTreeMap::new(),
+        }
+    }
+
+    /// Takes over the effects of a later claim, which were computed on top of these.
+    fn merge(&mut self, later: Self) {
+        self.staying = later.staying;
+        self.victims.extend(later.victims);
+        self.capacities.extend(later.capacities);
+    }
+}
+
+impl SessionCapacity {
+    fn of(state: &State, session: &Session) -> Self {
+        let (leaving, _) = state.leaving(session);
+        let mut available = session.free();
+        available.add(&leaving);
+
+        Self {
+            available,
+            claimed: session.claimed(),
+        }
+    }
+}
+
+/// The resources that a claim asks for each task; `None` if the job has no such alternative or no such grown task.
+fn claimed_shape(job: &Job, claim: &preempt::Claim) -> Option<Shape> {
+    let alternatives = &job.settings.requirements.shapes;
+    let mut shape = *alternatives.get(claim.alternative as usize)?;
+
+    if let Some(ordinal) = claim.grown {
+        shape.memory_mib = shape.memory_mib.max(grown_memory_mib(job, ordinal)?);
+    }
+    Some(shape)
 }

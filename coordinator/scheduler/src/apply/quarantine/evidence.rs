@@ -10,159 +10,170 @@ use proto::v1::AttemptKey;
 
 use super::wants_another_worker;
 use crate::{
-    Event, State,
+    State,
     apply::Transition,
     job::EndedAttempt,
     limits,
     resources::session::{Evidence, Health, Session, Suspicion},
-    state::indexes::QueuePosition,
+    state::indexes::{Bucket, Indexes, QueuePosition},
 };
+
+/// The most doublings of a quarantine's length, which keeps the shift within 64 bits.
+const MAX_DOUBLINGS: u32 = 16;
 
 impl Evidence {
     /// The owner on whose tasks alone the evidence rests.
     fn sole_witness(&self) -> Option<&str> {
-        let unconfirmed = self
-            .suspicion
-            .as_ref()
-            .filter(|one| one.confirmations < limits::QUARANTINE_CONFIRMATIONS);
-        unconfirmed.map(|one| &*one.owner)
+        let suspicion = self.suspicion.as_ref()?;
+        let is_confirmed = suspicion.confirmations >= limits::QUARANTINE_CONFIRMATIONS;
+
+        if is_confirmed {
+            None
+        } else {
+            Some(&suspicion.owner)
+        }
+    }
+
+    /// Counts a failure as a confirmation, if the suspicion comes from another owner's tasks.
+    fn confirm_suspicion(&mut self, owner: &str) {
+        if let Some(suspicion) = &mut self.suspicion
+            && *suspicion.owner != *owner
+        {
+            suspicion.confirmations = suspicion.confirmations.saturating_add(1);
+        }
+    }
+
+    fn note_failed_owner(&mut self, owner: &Arc<str>) {
+        let owners = &mut self.failed_owners;
+        if !owners.contains(owner) && owners.len() < limits::QUARANTINE_OWNERS {
+            owners.push(owner.clone());
+        }
+    }
+
+    /// The reason for a suspicion, if this attempt failed to stage, like many before it that then succeeded elsewhere.
+    fn fails_to_stage(&self, fact: &EndedAttempt) -> Option<String> {
+        let count = self.staged_elsewhere;
+        if !fact.failed_to_stage() || count < limits::QUARANTINE_STAGINGS {
+            return None;
+        }
+
+        Some(format!(
+            "{count} tasks failed to stage there and then succeeded elsewhere"
+        ))
+    }
+}
+
+impl Health {
+    /// Ends a quarantine whose time is over. Only the number of quarantines is kept, which lengthens the next one.
+    fn expire_quarantine(&mut self) {
+        let quarantines = self.evidence.quarantines.saturating_add(1);
+        *self = Self::default();
+        self.evidence.quarantines = quarantines;
+    }
+
+    /// Ends a quarantine early. The suspicion stays, for another owner's tasks to confirm or clear.
+    fn suspend_quarantine(&mut self) {
+        self.quarantined = None;
+        self.evidence.until_ms = 0;
+        self.evidence.review_ms = 0;
     }
 }
 
 impl Transition<'_> {
     /// Adds a failure to the evidence against a worker, and quarantines the worker if that is enough.
     pub(super) fn weigh_failure(&mut self, id: u64, key: &AttemptKey, fact: &EndedAttempt) {
-        let Some(owner) = self
-            .state
-            .jobs
-            .get(key.job_id)
-            .map(|job| job.settings.owner.clone())
-        else {
+        let job = self.state.jobs.get(key.job_id).expect("it was found");
+        let owner = job.settings.owner.clone();
+
+        // These two count during a quarantine too.
+        let mut streak_reason = None;
+        if !wants_another_worker(fact) {
+            streak_reason = self.state.fails_what_others_do(id, key);
+            self.state.evidence_mut(id).confirm_suspicion(&owner);
+        }
+        if self.state.sessions[&id].health.quarantined.is_some() {
             return;
-        };
-        let is_comparable = !wants_another_worker(fact);
-        let by_row = is_comparable
-            .then(|| self.state.fails_what_others_do(id, key))
-            .flatten();
-        let Some(session) = self.state.sessions.get_mut(&id) else {
-            return;
-        };
-        let Health {
-            evidence,
-            quarantined,
-            ..
-        } = &mut session.health;
-        if let Some(suspicion) = evidence
-            .suspicion
-            .as_mut()
-            .filter(|suspicion| is_comparable && suspicion.owner != owner)
+        }
+
+        let evidence = self.state.evidence_mut(id);
+        evidence.note_failed_owner(&owner);
+        if evidence.suspicion.is_none()
+            && let Some(reason) = streak_reason.or_else(|| evidence.fails_to_stage(fact))
         {
-            suspicion.confirmations = suspicion.confirmations.saturating_add(1);
-        }
-        if quarantined.is_some() {
-            return;
-        }
-        if !evidence.failed_owners.contains(&owner)
-            && evidence.failed_owners.len() < limits::QUARANTINE_OWNERS
-        {
-            evidence.failed_owners.push(owner.clone());
-        }
-        let staged = evidence.staged_elsewhere;
-        let by_staging = (fact.failed_to_stage() && staged >= limits::QUARANTINE_STAGINGS)
-            .then(|| format!("{staged} tasks failed to stage there and then succeeded elsewhere"));
-        if let Some(reason) = by_row.or(by_staging) {
-            evidence.suspicion.get_or_insert_with(|| Suspicion {
+            evidence.suspicion = Some(Suspicion {
                 owner,
                 reason: reason.into(),
                 confirmations: 0,
             });
         }
-        let suspected = evidence
-            .suspicion
-            .as_ref()
-            .map(|suspicion| suspicion.reason.clone());
-        let many_owners = evidence.failed_owners.len() >= limits::QUARANTINE_OWNERS;
-        let by_jobs = many_owners
-            .then(|| self.state.fails_whatever_it_gets(id))
-            .flatten();
-        let needs_no_witness = by_jobs.is_some();
-        let Some(reason) = by_jobs.map(Arc::from).or(suspected) else {
-            return;
-        };
-        if !self.state.may_quarantine(id) || (!needs_no_witness && self.state.holds_up_others(id)) {
-            return;
-        }
-        let now_ms = self.state.time_ms;
-        let health = &mut self
-            .state
-            .sessions
-            .get_mut(&id)
-            .expect("it was found")
-            .health;
-        if needs_no_witness {
-            health.evidence.suspicion = None;
-        }
-        let length_ms = limits::FIRST_QUARANTINE_MS << health.evidence.quarantines.min(16);
-        health.evidence.until_ms = now_ms + length_ms.min(limits::LONGEST_QUARANTINE_MS);
-        health.quarantined = Some(reason);
-        self.state.schedule_review(id);
-        self.announce_health(id);
+
+        self.quarantine_by_evidence(id);
     }
 
-    /// Ends the quarantines that have expired or hold up another owner. Looks at no more than `most`, and returns
-    /// how many that were.
-    pub(crate) fn review_quarantines(&mut self, most: u32) -> u32 {
+    /// Quarantines a worker on which the jobs of many owners fail, or one that is suspected and that no other owner
+    /// waits for. Both are subject to the cap on quarantines.
+    fn quarantine_by_evidence(&mut self, id: u64) {
+        if let Some(reason) = self.state.fails_for_many_owners(id) {
+            if self.state.may_quarantine(id) {
+                // The quarantine no longer rests on one owner, so it must not end early for the others.
+                self.state.evidence_mut(id).suspicion = None;
+                self.begin_quarantine(id, reason.into());
+            }
+            return;
+        }
+
+        let Some(suspicion) = &self.state.sessions[&id].health.evidence.suspicion else {
+            return;
+        };
+        if self.state.may_quarantine(id) && !self.state.holds_up_others(id) {
+            let reason = suspicion.reason.clone();
+            self.begin_quarantine(id, reason);
+        }
+    }
+
+    /// Quarantines a worker. Each of its quarantines that has expired doubles the length, up to a bound.
+    fn begin_quarantine(&mut self, id: u64, reason: Arc<str>) {
         let now_ms = self.state.time_ms;
+        let health = &mut self.state.live_session_mut(id).health;
+
+        let doublings = health.evidence.quarantines.min(MAX_DOUBLINGS);
+        let doubled_ms = limits::FIRST_QUARANTINE_MS << doublings;
+        health.evidence.until_ms = now_ms + doubled_ms.min(limits::LONGEST_QUARANTINE_MS);
+        health.quarantined = Some(reason);
+
+        self.state.schedule_review(id);
+        self.announce_session_change(id);
+    }
+
+    /// Reviews the quarantines that are due, but no more than `most`. Returns how many that were.
+    pub(crate) fn review_quarantines(&mut self, most: u32) -> u32 {
         let mut count = 0;
         while count < most
             && let Some(&(due_ms, id)) = self.state.indexes.quarantines.get_min()
-            && due_ms <= now_ms
+            && due_ms <= self.state.time_ms
         {
-            count += 1;
             self.state.indexes.quarantines.remove(&(due_ms, id));
-            let holds_up_others = self.state.holds_up_others(id);
-            let health = &mut self
-                .state
-                .sessions
-                .get_mut(&id)
-                .expect("a quarantine is of a session")
-                .health;
-            if health.evidence.until_ms <= now_ms {
-                let quarantines = health.evidence.quarantines.saturating_add(1);
-                *health = Health {
-                    evidence: Evidence {
-                        quarantines,
-                        ..Evidence::default()
-                    },
-                    ..Health::default()
-                };
-            } else if holds_up_others {
-                // The suspicion stays, for the other owner's tasks to confirm or clear.
-                (
-                    health.quarantined,
-                    health.evidence.until_ms,
-                    health.evidence.review_ms,
-                ) = (None, 0, 0);
-            } else {
-                self.state.schedule_review(id);
-                continue;
-            }
-            self.announce_health(id);
+            self.review_quarantine(id);
+            count += 1;
         }
         count
     }
 
-    fn announce_health(&mut self, id: u64) {
-        let Some(session) = self.state.sessions.get(&id) else {
-            return;
-        };
-        let silent = session.silent_since_ms.is_some();
-        let draining = !session.accepts();
-        self.events.push(Event::SessionChanged {
-            session: id,
-            silent,
-            draining,
-        });
+    /// Ends a worker's quarantine if it has expired or holds up another owner, and otherwise schedules its next review.
+    fn review_quarantine(&mut self, id: u64) {
+        let now_ms = self.state.time_ms;
+        let holds_up_others = self.state.holds_up_others(id);
+        let health = &mut self.state.live_session_mut(id).health;
+
+        if health.evidence.until_ms <= now_ms {
+            health.expire_quarantine();
+            self.announce_session_change(id);
+        } else if holds_up_others {
+            health.suspend_quarantine();
+            self.announce_session_change(id);
+        } else {
+            self.state.schedule_review(id);
+        }
     }
 }
 
@@ -171,65 +182,86 @@ impl State {
     /// the task's previous attempt failed to stage.
     pub(super) fn weigh_success(&mut self, id: u64, key: &AttemptKey) {
         // A quarantine keeps its evidence: tasks that were staged before the fault may still succeed.
-        if let Some(session) = self
-            .sessions
-            .get_mut(&id)
-            .filter(|session| session.health.quarantined.is_none())
-        {
-            session.health.evidence = Evidence::default();
+        let health = &mut self.live_session_mut(id).health;
+        if health.quarantined.is_none() {
+            health.evidence = Evidence::default();
         }
-        if key.attempt > 1
-            && let Some(previous) = self
-                .jobs
-                .get(key.job_id)
-                .and_then(|job| job.newest_fact(key.ordinal))
-            && previous.session != id
-            && previous.failed_to_stage()
-            && let Some(other) = self.sessions.get_mut(&previous.session)
-            && !other.health.failed_jobs.is_empty()
+
+        if let Some(other_id) = self.session_that_failed_to_stage(key)
+            && other_id != id
+            && let Some(other) = self.sessions.get_mut(&other_id)
         {
-            other.health.evidence.staged_elsewhere =
-                other.health.evidence.staged_elsewhere.saturating_add(1);
+            let is_still_failing = !other.health.failed_jobs.is_empty();
+            if is_still_failing {
+                let evidence = &mut other.health.evidence;
+                evidence.staged_elsewhere = evidence.staged_elsewhere.saturating_add(1);
+            }
         }
+    }
+
+    /// The session of the attempt before this one, if that attempt failed to stage.
+    fn session_that_failed_to_stage(&self, key: &AttemptKey) -> Option<u64> {
+        if key.attempt <= 1 {
+            return None;
+        }
+
+        let previous = self.jobs.get(key.job_id)?.newest_fact(key.ordinal)?;
+        previous.failed_to_stage().then_some(previous.session)
     }
 
     /// Gives an expiry to the quarantines that began under older rules.
     pub(crate) fn limit_open_quarantines(&mut self) {
-        let open = self
+        let quarantined: Vec<u64> = self
             .sessions
             .iter()
-            .filter(|(_, session)| session.health.quarantined.is_some());
-        for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
-            let session = self.sessions.get_mut(&id).expect("it was found");
-            session.health.evidence.until_ms = self.time_ms + limits::FIRST_QUARANTINE_MS;
+            .filter(|(_, session)| session.health.quarantined.is_some())
+            .map(|(id, _)| *id)
+            .collect();
+
+        let until_ms = self.time_ms + limits::FIRST_QUARANTINE_MS;
+        for id in quarantined {
+            self.evidence_mut(id).until_ms = until_ms;
             self.schedule_review(id);
         }
     }
 
+    /// Schedules a quarantine's next review: at its expiry, or sooner if it rests on one owner's tasks.
     fn schedule_review(&mut self, id: u64) {
-        let evidence = &mut self
-            .sessions
-            .get_mut(&id)
-            .expect("a quarantine is of a session")
-            .health
-            .evidence;
-        evidence.review_ms = match evidence.sole_witness() {
-            Some(_) => evidence
-                .until_ms
-                .min(self.time_ms + limits::QUARANTINE_REVIEW_MS),
+        let soon_ms = self.time_ms + limits::QUARANTINE_REVIEW_MS;
+        let evidence = self.evidence_mut(id);
+        let review_ms = match evidence.sole_witness() {
+            Some(_) => evidence.until_ms.min(soon_ms),
             None => evidence.until_ms,
         };
-        self.indexes.quarantines.insert((evidence.review_ms, id));
+
+        evidence.review_ms = review_ms;
+        self.indexes.quarantines.insert((review_ms, id));
     }
 
-    /// Whether the cap leaves room for this worker, and another worker still takes tasks.
+    fn evidence_mut(&mut self, id: u64) -> &mut Evidence {
+        &mut self.live_session_mut(id).health.evidence
+    }
+
+    /// The reason for a quarantine, if many jobs of several owners failed on a worker while tasks succeeded elsewhere.
+    fn fails_for_many_owners(&self, id: u64) -> Option<String> {
+        let evidence = &self.sessions[&id].health.evidence;
+        if evidence.failed_owners.len() < limits::QUARANTINE_OWNERS {
+            return None;
+        }
+
+        self.fails_whatever_it_gets(id)
+    }
+
+    /// Whether the cap allows one more quarantine, and another worker still takes tasks.
     fn may_quarantine(&self, id: u64) -> bool {
         let most = (self.sessions.len() / limits::QUARANTINE_ONE_IN).max(1);
-        self.indexes.quarantines.len() < most
-            && self
-                .sessions
-                .iter()
-                .any(|(other, session)| *other != id && session.accepts())
+        if self.indexes.quarantines.len() >= most {
+            return false;
+        }
+
+        self.sessions
+            .iter()
+            .any(|(other_id, other)| *other_id != id && other.accepts())
     }
 
     /// Whether the evidence against a worker is one owner's, and the worker's next task may be another owner's.
@@ -237,47 +269,64 @@ impl State {
         let Some(session) = self.sessions.get(&id) else {
             return false;
         };
-        session
-            .health
-            .evidence
-            .sole_witness()
-            .is_some_and(|witness| self.is_next_for_another(session, witness))
+        let Some(witness) = session.health.evidence.sole_witness() else {
+            return false;
+        };
+
+        self.is_next_for_another(session, witness)
     }
 
     /// Whether some queue's first job for this worker isn't `owner`'s. Takes time for each bucket, not for each job.
     fn is_next_for_another(&self, session: &Session, owner: &str) -> bool {
-        let is_own = |(_, job): QueuePosition| {
-            self.jobs
-                .get(job)
-                .is_some_and(|job| &*job.settings.owner == owner)
-        };
-        let ready = self
-            .indexes
-            .ready
-            .iter()
-            .filter_map(|(bucket, line)| Some((bucket, line.get_min()?)));
-        let grown = self
-            .indexes
-            .grown
-            .iter()
-            .filter_map(|(bucket, line)| Some((bucket, line.get_min()?.0)));
-        let mut firsts = BTreeMap::new();
-        for (bucket, turn) in ready.chain(grown) {
-            let is_paused = self
-                .queues
-                .get(&bucket.queue)
-                .is_none_or(|queue| queue.paused);
-            if is_paused || bucket.requirements.shape_on(&session.descriptor).is_none() {
+        let mut first_by_queue = BTreeMap::new();
+        for (bucket, position) in self.first_positions_of_buckets() {
+            if !self.could_grant_bucket_to(bucket, session) {
                 continue;
             }
-            // The planner passes over a job that waits for a license or its owner's quota, so such a job hides no other.
-            let may_be_passed = !bucket.requirements.licenses.is_empty()
-                || self.indexes.by_owner.contains(&bucket.queue);
-            if !(may_be_passed && is_own(turn)) {
-                let first = firsts.entry(&bucket.queue).or_insert(turn);
-                *first = turn.min(*first);
+            // A job that the planner may pass over doesn't hide another owner's job behind it.
+            if self.planner_may_skip_bucket(bucket) && self.is_position_of(owner, position) {
+                continue;
             }
+
+            let first = first_by_queue.entry(&bucket.queue).or_insert(position);
+            *first = position.min(*first);
         }
-        firsts.into_values().any(|turn| !is_own(turn))
+
+        first_by_queue
+            .into_values()
+            .any(|position| !self.is_position_of(owner, position))
+    }
+
+    /// The first job in each bucket of ready jobs, and in each bucket of tasks whose memory has grown.
+    fn first_positions_of_buckets(&self) -> impl Iterator<Item = (&Bucket, QueuePosition)> {
+        let Indexes { ready, grown, .. } = &self.indexes;
+        let first_ready = ready
+            .iter()
+            .filter_map(|(bucket, jobs)| Some((bucket, jobs.get_min()?)));
+        let first_grown = grown.iter().filter_map(|(bucket, tasks)| {
+            let (position, _) = tasks.get_min()?;
+            Some((bucket, *position))
+        });
+
+        first_ready.chain(first_grown)
+    }
+
+    /// Whether a bucket's queue isn't paused, and its tasks could run on a worker if that were empty.
+    fn could_grant_bucket_to(&self, bucket: &Bucket, session: &Session) -> bool {
+        let queue = self.queues.get(&bucket.queue);
+
+        queue.is_some_and(|queue| !queue.paused)
+            && bucket.requirements.shape_on(&session.descriptor).is_some()
+    }
+
+    /// Whether a bucket's jobs may have to wait for a license or for their owner's quota, while later jobs start.
+    fn planner_may_skip_bucket(&self, bucket: &Bucket) -> bool {
+        !bucket.requirements.licenses.is_empty() || self.indexes.by_owner.contains(&bucket.queue)
+    }
+
+    /// Whether the job at a position in a queue belongs to `owner`.
+    fn is_position_of(&self, owner: &str, (_, job_id): QueuePosition) -> bool {
+        let job = self.jobs.get(job_id);
+        job.is_some_and(|job| &*job.settings.owner == owner)
     }
 }

@@ -2,110 +2,122 @@
 
 use proto::v1::AttemptKey;
 
-use crate::{State, apply::Transition};
+use crate::{State, resources::shape::Shape};
 
-impl Transition<'_> {
+/// A lease that is about to get or lose its capacity.
+struct MovingLease {
+    job_id: u64,
+    ordinal: u32,
+    granted_index: u64,
+    shape: Shape,
+}
+
+impl State {
     /// Gives freed capacity to the leases that a session holds ahead of need, in the order of their grants, which is
     /// the order in which the worker starts them.
-    pub(super) fn promote(&mut self, session_id: u64) {
-        let State {
-            jobs,
-            sessions,
-            queues,
-            time_ms,
-            half_life_ms,
-            ..
-        } = &mut *self.state;
-        let Some(session) = sessions.get_mut(&session_id) else {
-            return;
-        };
-        while let Some(&(granted, job_id, ordinal)) = session.holds.ahead.get_min() {
-            let job = jobs.get(job_id).expect("a lease is of a job");
-            let lease = job
-                .records
-                .get(&ordinal)
-                .and_then(|record| record.lease())
-                .expect("a lease has a record");
-            let shape = lease.shape(job.settings.shape());
-            if !shape.fits(&session.free()) {
-                return;
-            }
-            session.holds.ahead.remove(&(granted, job_id, ordinal));
-            session.holds.used.add(&shape);
-            let job = jobs.get_mut(job_id).expect("a lease is of a job");
-            let queue = queues
-                .get_mut(&job.settings.queue)
-                .expect("a job's queue exists");
-            queue.count_usage(*time_ms, *half_life_ms);
-            queue.count(&job.settings.owner, |load| load.used.add(&shape));
-            job.records
-                .get_mut(&ordinal)
-                .and_then(|record| record.lease_mut())
-                .expect("a lease has a record")
-                .ahead = false;
+    pub(super) fn promote_ahead_leases(&mut self, session_id: u64) {
+        while let Some(lease) = self.next_promoted_lease(session_id) {
+            self.promote_lease(session_id, &lease);
         }
     }
 
     /// Accounts for the start of a task that was granted ahead. If no capacity is free, the task swaps with an
-    /// unstarted lease of the same shape that holds capacity; a task that runs at most once is never swapped out.
-    pub(super) fn count_start(&mut self, session_id: u64, key: &AttemptKey) {
-        self.promote(session_id);
-        let State {
-            jobs,
-            sessions,
-            queues,
-            time_ms,
-            half_life_ms,
-            ..
-        } = &mut *self.state;
-        let session = sessions.get_mut(&session_id).expect("it was looked up");
-        let place = |jobs: &crate::job::Jobs, at: (u64, u32)| {
-            let job = jobs.get(at.0)?;
-            let lease = job.records.get(&at.1)?.lease()?;
-            let idle = !lease.ahead && lease.start_ms.is_none() && !job.settings.at_most_once;
-            Some((
-                lease.ahead,
-                idle,
-                lease.granted_index,
-                lease.shape(job.settings.shape()),
-            ))
-        };
-        let me = (key.job_id, key.ordinal);
-        let Some((true, _, granted, shape)) = place(jobs, me) else {
-            return;
-        };
-        let mut leases = session.holds.leases.iter().copied();
-        let overtaken = leases.find(|other| {
-            place(jobs, *other).is_some_and(|(_, idle, _, theirs)| idle && theirs == shape)
-        });
-        let Some(other) = overtaken else { return };
-        let Some((_, _, granted_other, _)) = place(jobs, other) else {
-            return;
-        };
-        session.holds.ahead.remove(&(granted, me.0, me.1));
-        session
-            .holds
-            .ahead
-            .insert((granted_other, other.0, other.1));
-        for (at, ahead) in [(me, false), (other, true)] {
-            let job = jobs.get_mut(at.0).expect("it was found");
-            let lease = job
-                .records
-                .get_mut(&at.1)
-                .and_then(|record| record.lease_mut())
-                .expect("it was found");
-            lease.ahead = ahead;
-            let queue = queues
-                .get_mut(&job.settings.queue)
-                .expect("a job's queue exists");
-            queue.count_usage(*time_ms, *half_life_ms);
-            queue.count(&job.settings.owner, |load| {
-                if ahead {
-                    load.used.subtract(&shape)
-                } else {
-                    load.used.add(&shape)
-                }
-            });
+    /// unstarted lease of the same shape that holds capacity. Without such a lease it stays ahead.
+    pub(super) fn count_ahead_start(&mut self, session_id: u64, key: &AttemptKey) {
+        self.promote_ahead_leases(session_id);
+
+        if let Some(started) = self.lease_held_ahead(key.job_id, key.ordinal)
+            && let Some(overtaken) = self.overtaken_lease(session_id, &started.shape)
+        {
+            self.promote_lease(session_id, &started);
+            self.demote_lease(session_id, &overtaken);
         }
+    }
+
+    /// The oldest lease that a session holds ahead, if the session has the free capacity for it.
+    fn next_promoted_lease(&self, session_id: u64) -> Option<MovingLease> {
+        let session = self.sessions.get(&session_id)?;
+        let &(_, job_id, ordinal) = session.holds.ahead.get_min()?;
+        let oldest = self
+            .lease_held_ahead(job_id, ordinal)
+            .expect("a lease has a record");
+
+        oldest.shape.fits(&session.free()).then_some(oldest)
+    }
+
+    /// A task's lease, if it holds no capacity yet.
+    fn lease_held_ahead(&self, job_id: u64, ordinal: u32) -> Option<MovingLease> {
+        let job = self.jobs.get(job_id)?;
+        let lease = job.records.get(&ordinal)?.lease()?;
+        if !lease.ahead {
+            return None;
+        }
+
+        Some(MovingLease {
+            job_id,
+            ordinal,
+            granted_index: lease.granted_index,
+            shape: lease.shape(job.settings.shape()),
+        })
+    }
+
+    /// A session's first lease of this shape that holds capacity although its task hasn't started. A task that runs at
+    /// most once is never chosen.
+    fn overtaken_lease(&self, session_id: u64, shape: &Shape) -> Option<MovingLease> {
+        for &(job_id, ordinal) in &self.sessions[&session_id].holds.leases {
+            let job = self.jobs.get(job_id).expect("a lease is of a job");
+            let lease = job.records[&ordinal].lease().expect("a lease has a record");
+
+            let holds_unused_capacity = !lease.ahead && lease.start_ms.is_none();
+            let has_shape = lease.shape(job.settings.shape()) == *shape;
+            if holds_unused_capacity && has_shape && !job.settings.at_most_once {
+                return Some(MovingLease {
+                    job_id,
+                    ordinal,
+                    granted_index: lease.granted_index,
+                    shape: *shape,
+                });
+            }
+        }
+        None
+    }
+
+    /// Lets a lease that was held ahead take its capacity, on its session and in its queue.
+    fn promote_lease(&mut self, session_id: u64, moving: &MovingLease) {
+        let holds = &mut self.live_session_mut(session_id).holds;
+        holds.ahead.remove(&moving.ahead_entry());
+        holds.used.add(&moving.shape);
+
+        let job = self.jobs.get_mut(moving.job_id).expect("it was found");
+        let record = &mut job.records[&moving.ordinal];
+        record.lease_mut().expect("it was found").ahead = false;
+
+        let queue = &mut self.queues[&job.settings.queue];
+        queue.count_usage(self.time_ms, self.half_life_ms);
+        queue.count(&job.settings.owner, |load| load.used.add(&moving.shape));
+    }
+
+    /// Takes a lease's capacity from its session and its queue, so that the lease is held ahead.
+    fn demote_lease(&mut self, session_id: u64, moving: &MovingLease) {
+        let holds = &mut self.live_session_mut(session_id).holds;
+        holds.ahead.insert(moving.ahead_entry());
+        holds.used.subtract(&moving.shape);
+
+        let job = self.jobs.get_mut(moving.job_id).expect("it was found");
+        let record = &mut job.records[&moving.ordinal];
+        record.lease_mut().expect("it was found").ahead = true;
+
+        let queue = &mut self.queues[&job.settings.queue];
+        queue.count_usage(self.time_ms, self.half_life_ms);
+        queue.count(&job.settings.owner, |load| {
+            load.used.subtract(&moving.shape)
+        });
+    }
+}
+
+impl MovingLease {
+    /// The lease's entry among those that its session holds ahead.
+    fn ahead_entry(&self) -> (u64, u64, u32) {
+        (self.granted_index, self.job_id, self.ordinal)
     }
 }
