@@ -16,7 +16,7 @@ use super::Transition;
 use crate::{
     Event, Feature, GangReservation, Outcome, State,
     job::{Gang, Job},
-    resources::session::Session,
+    resources::session::{Session, WorkerDescriptor},
 };
 
 impl State {
@@ -27,57 +27,78 @@ impl State {
         };
         let owner = &job.settings.owner;
         let shape = job.settings.shape();
+        let licenses = &job.settings.requirements.licenses;
+
+        let by_limits = queue.remaining_capacity(&queue.load, shape);
         let by_quota = queue
             .quotas
             .remaining_capacity(owner, &queue.load_of(owner), shape);
-        queue
-            .remaining_capacity(&queue.load, shape)
-            .min(by_quota)
-            .min(
-                self.licenses
-                    .remaining_capacity(&job.settings.requirements.licenses),
-            )
+        let by_licenses = self.licenses.remaining_capacity(licenses);
+        by_limits.min(by_quota).min(by_licenses)
     }
 
     /// Whether every node of a job can start on its session. This covers all that the grant of a single task checks.
     fn can_grant_gang(&self, grant: &GrantGang) -> bool {
-        let Some(job) = self.jobs.get(grant.job_id).filter(|job| job.ready()) else {
+        let Some(job) = self.jobs.get(grant.job_id) else {
             return false;
         };
+        let Some(queue) = self.queues.get(&job.settings.queue) else {
+            return false;
+        };
+
+        job.ready()
+            && !queue.paused
+            && self.has_session_for_each_node(job, grant)
+            && self.capacity_for_nodes(job) >= u64::from(job.settings.nodes())
+            && !self.is_grant_held_up_by_outputs(job)
+    }
+
+    /// Whether a grant gives each node a session of its own that can start it now, all in one pool and zone.
+    fn has_session_for_each_node(&self, job: &Job, grant: &GrantGang) -> bool {
+        let nodes = job.settings.nodes() as usize;
+        let distinct: BTreeSet<&u64> = grant.sessions.iter().collect();
+        if grant.sessions.len() != nodes || distinct.len() != nodes {
+            return false;
+        }
+
         let Some(first) = grant.sessions.first().and_then(|id| self.sessions.get(id)) else {
             return false;
         };
-        let requirements = &job.settings.requirements;
-        let nodes = job.settings.nodes() as usize;
-        let has_capacity = |session: &Session| {
-            session.accepts()
-                && (&session.descriptor.pool, session.descriptor.zone())
-                    == (&first.descriptor.pool, first.descriptor.zone())
-                && requirements.unmet(&session.descriptor).is_none()
-                && requirements
-                    .shape()
-                    .fits(&session.capacity_for(grant.job_id))
-        };
-        grant.sessions.len() == nodes
-            && grant.sessions.iter().collect::<BTreeSet<_>>().len() == nodes
-            && grant
-                .sessions
-                .iter()
-                .all(|id| self.sessions.get(id).is_some_and(has_capacity))
-            && self
-                .queues
-                .get(&job.settings.queue)
-                .is_some_and(|queue| !queue.paused)
-            && self.capacity_for_nodes(job) >= nodes as u64
-            && !(requirements.has_outputs && self.holds_up_outputs(&job.settings.owner))
+        let pool = &first.descriptor.pool;
+        let zone = first.descriptor.zone();
+
+        grant.sessions.iter().all(|id| {
+            let Some(session) = self.sessions.get(id) else {
+                return false;
+            };
+            is_in(&session.descriptor, pool, zone) && can_start_node(session, grant.job_id, job)
+        })
     }
 
+    /// Whether a reservation is for a job that waits for nodes, and names at most one session for each of them, all in
+    /// the reservation's pool and zone.
+    fn can_reserve_gang(&self, reserve: &ReserveGang) -> bool {
+        let Some(job) = self.jobs.get(reserve.job_id) else {
+            return false;
+        };
+        if !job.awaits_nodes() || reserve.sessions.len() > job.settings.nodes() as usize {
+            return false;
+        }
+
+        reserve.sessions.iter().all(|id| {
+            let session = self.sessions.get(id);
+            session.is_some_and(|session| is_in(&session.descriptor, &reserve.pool, &reserve.zone))
+        })
+    }
+
+    /// Removes a job's reservation of the kind that exists before [`Feature::Reservations`].
     fn release_gang_reservation(&mut self, job: u64) {
         let pool = self
             .gang_reservations
             .iter()
-            .find(|(_, kept)| kept.job == job)
+            .find(|(_, reservation)| reservation.job == job)
             .map(|(pool, _)| pool.clone());
+
         if let Some(pool) = pool {
             self.gang_reservations.remove(&pool);
         }
@@ -85,31 +106,29 @@ impl State {
 }
 
 impl Transition<'_> {
+    /// Grants all nodes of a job or none, and returns their number.
     pub fn grant_gang(&mut self, grant: &GrantGang) -> Outcome {
         if !self.state.can_grant_gang(grant) {
             return Outcome::Count(0);
         }
+
         let job_id = grant.job_id;
-        for (rank, session) in (0..).zip(grant.sessions.iter().copied()) {
-            let run = GrantRun {
+        for (rank, &session) in (0..).zip(&grant.sessions) {
+            let granted = self.grant_run(&GrantRun {
                 session,
                 job_id,
                 tasks: Some(OrdinalRange::run(rank, 1)),
                 ..GrantRun::default()
-            };
-            assert_eq!(
-                self.grant_run(&run),
-                1,
-                "node {rank} of job {job_id} was checked"
-            );
+            });
+            assert_eq!(granted, 1, "node {rank} of job {job_id} was checked");
         }
         self.state.release_gang_reservation(job_id);
-        let now_ms = self.state.time_ms;
+
         let job = self.state.jobs.get_mut(job_id).expect("it was found");
         let gang = Gang {
             addresses: vec![String::new(); grant.sessions.len()],
             port: 0,
-            ready_by_ms: now_ms + job.settings.ready_time_ms,
+            ready_by_ms: self.state.time_ms + job.settings.ready_time_ms,
             first_failure: None,
             stopped: None,
         };
@@ -117,42 +136,27 @@ impl Transition<'_> {
         Outcome::Count(job.settings.nodes())
     }
 
+    /// Sets a pool's reservation for a multi-node job, or releases it if the job is 0. From [`Feature::Reservations`] on
+    /// pools have no such reservation, and the command sets none.
     pub fn reserve_gang(&mut self, reserve: &ReserveGang) -> Outcome {
         let state = &mut *self.state;
+        let pool = reserve.pool.as_str();
+
         if reserve.job_id == 0 || state.has(Feature::Reservations) {
-            return Outcome::Count(
-                state
-                    .gang_reservations
-                    .remove(reserve.pool.as_str())
-                    .is_some()
-                    .into(),
-            );
+            let released = state.gang_reservations.remove(pool);
+            return Outcome::Count(released.is_some().into());
         }
-        let is_there = |session: &Session| {
-            session.descriptor.pool == reserve.pool && session.descriptor.zone() == reserve.zone
-        };
-        let waits = |job: &Job| {
-            job.awaits_nodes() && reserve.sessions.len() <= job.settings.nodes() as usize
-        };
-        if !state.jobs.get(reserve.job_id).is_some_and(waits)
-            || !reserve
-                .sessions
-                .iter()
-                .all(|id| state.sessions.get(id).is_some_and(is_there))
-        {
+        if !state.can_reserve_gang(reserve) {
             return Outcome::Count(0);
         }
-        state.release_gang_reservation(reserve.job_id);
-        let zone = reserve.zone.as_str().into();
-        let sessions = reserve.sessions.clone();
+
         let reservation = GangReservation {
             job: reserve.job_id,
-            zone,
-            sessions,
+            zone: reserve.zone.as_str().into(),
+            sessions: reserve.sessions.clone(),
         };
-        state
-            .gang_reservations
-            .insert(reserve.pool.as_str().into(), reservation);
+        state.release_gang_reservation(reserve.job_id);
+        state.gang_reservations.insert(pool.into(), reservation);
         Outcome::Count(1)
     }
 
@@ -160,63 +164,93 @@ impl Transition<'_> {
     pub(super) fn node_ready(&mut self, session: u64, key: &AttemptKey, ready: &NodeReady) -> bool {
         let id = key.job_id;
         let rank = key.ordinal;
-        let gang = self
-            .state
-            .jobs
-            .get(id)
-            .and_then(Job::gang)
-            .filter(|_| self.state.holds(session, key));
-        let Some(gang) = gang else { return false };
+        let Some(gang) = self.state.jobs.get(id).and_then(Job::gang) else {
+            return false;
+        };
+        if !self.state.holds(session, key) {
+            return false;
+        }
+
         // A restarted agent stages again and repeats its report, perhaps with another port.
-        if gang.is_stopping() || !gang.addresses[rank as usize].is_empty() {
+        let is_repeat = !gang.addresses[rank as usize].is_empty();
+        if is_repeat || gang.is_stopping() {
             return true;
         }
-        // The address ends up in the other nodes' host files and environments, so it must be nothing but an address.
-        let has_port = rank > 0 || u16::try_from(ready.port).is_ok_and(|port| port > 0);
-        if ready.address.parse::<IpAddr>().is_err() || !has_port {
+
+        if !has_valid_endpoint(ready, rank) {
             self.fail_unready(id, &[rank]);
             return true;
         }
+
         let gang = self.gang_mut(id);
         gang.addresses[rank as usize].clone_from(&ready.address);
         if rank == 0 {
             gang.port = ready.port;
         }
+
         if gang.has_started() {
-            let records = &self.state.jobs.get(id).expect("it was found").records;
-            self.events
-                .extend(records.iter().filter_map(|(ordinal, record)| {
-                    let session = record.lease().filter(|lease| lease.kill.is_none())?.session;
-                    Some(Event::NodeStarts {
-                        session,
-                        key: AttemptKey {
-                            ordinal: *ordinal,
-                            ..*key
-                        },
-                    })
-                }));
+            self.start_nodes(id, key.attempt);
         }
         self.touch(id);
         true
     }
 
+    /// Tells the workers to start all nodes of an attempt that weren't asked to stop.
+    fn start_nodes(&mut self, id: u64, attempt: u32) {
+        let job = self.state.jobs.get(id).expect("it was found");
+        for (&ordinal, record) in &job.records {
+            if let Some(lease) = record.lease()
+                && lease.kill.is_none()
+            {
+                let key = AttemptKey {
+                    job_id: id,
+                    ordinal,
+                    attempt,
+                };
+                self.events.push(Event::NodeStarts {
+                    session: lease.session,
+                    key,
+                });
+            }
+        }
+    }
+
     /// Stops an attempt whose nodes were not all ready in time.
     pub(super) fn end_barrier(&mut self, id: u64) {
-        let addresses = (0..).zip(&self.gang_mut(id).addresses);
-        let late: Vec<u32> = addresses
+        let late_ranks: Vec<u32> = (0..)
+            .zip(&self.gang_mut(id).addresses)
             .filter(|(_, address)| address.is_empty())
             .map(|(rank, _)| rank)
             .collect();
-        self.fail_unready(id, &late);
+
+        self.fail_unready(id, &late_ranks);
     }
 
     fn gang_mut(&mut self, id: u64) -> &mut Gang {
         let job = self.state.jobs.get_mut(id).expect("a node is of a job");
-        Arc::make_mut(
-            job.extra_mut()
-                .gang
-                .as_mut()
-                .expect("a node belongs to an attempt"),
-        )
+        let gang = job.extra_mut().gang.as_mut();
+        Arc::make_mut(gang.expect("a node belongs to an attempt"))
     }
+}
+
+fn is_in(descriptor: &WorkerDescriptor, pool: &str, zone: &str) -> bool {
+    descriptor.pool == pool && descriptor.zone() == zone
+}
+
+/// Whether a session takes tasks, meets a job's requirements, and has the free capacity for one of its nodes.
+fn can_start_node(session: &Session, job_id: u64, job: &Job) -> bool {
+    let requirements = &job.settings.requirements;
+
+    session.accepts()
+        && requirements.unmet(&session.descriptor).is_none()
+        && requirements.shape().fits(&session.capacity_for(job_id))
+}
+
+/// Whether a node reports an IP address, and a port if it is node 0.
+fn has_valid_endpoint(ready: &NodeReady, rank: u32) -> bool {
+    // The address ends up in the other nodes' host files and environments, so it must be nothing but an address.
+    let has_address = ready.address.parse::<IpAddr>().is_ok();
+    let has_port = u16::try_from(ready.port).is_ok_and(|port| port > 0);
+
+    has_address && (has_port || rank > 0)
 }

@@ -1,4 +1,7 @@
 //! The decision on a multi-node job's attempt, once all its nodes have ended.
+//!
+//! An attempt succeeds if all its nodes did. Otherwise one node's end is *decisive*: it is concluded like the end of a
+//! single task, and it alone is charged to the retries. The other nodes are *followers*, and share its outcome.
 
 use std::sync::Arc;
 
@@ -6,158 +9,113 @@ use bytes::Bytes;
 use proto::v1::{AttemptKey, Cause};
 
 use crate::{
-    Feature,
-    apply::{Transition, cancel::cut, ends::Ending},
+    Feature, State,
+    apply::{
+        Transition,
+        cancel::cut,
+        ends::{Ending, is_machine_loss},
+    },
     explain::describe_end,
-    job::{EndedAttempt, Job, JobSettings, NodeEnd, Phase, Record},
+    job::{EndedAttempt, Gang, Job, JobSettings, NodeEnd, Phase, Record},
     limits,
     state::outcome::End,
 };
 
+/// An attempt whose nodes have all ended.
+struct EndedGang {
+    job_id: u64,
+    attempt: u32,
+    settings: Arc<JobSettings>,
+    /// The state that the nodes shared while they ran.
+    shared: Arc<Gang>,
+    /// Each node's end, by rank.
+    ends: Vec<NodeEnd>,
+}
+
+/// The kinds of a node's end, the most decisive first. An end that another node's end can't have caused comes early.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum NodeEndKind {
+    Preempted,
+    MachineLost,
+    AskedForRequeue,
+    ExceededLimit,
+    OtherFailure,
+    StoppedForPeer,
+    Succeeded,
+}
+
 impl Transition<'_> {
-    /// Decides an attempt whose nodes have all ended. One node's end is charged to the budgets, and the others follow it.
+    /// Decides an attempt whose nodes have all ended, and records the end of each node.
     pub(super) fn decide_gang(&mut self, id: u64, attempt: u32) {
-        // A worker of an older release applies the time limit to an idle node too.
-        let excuses_time_limit = self.state.has(Feature::TighterStops);
-        let job = self.state.jobs.get_mut(id).expect("a node is of a job");
-        let gang = job
-            .extra_mut()
-            .gang
-            .take()
-            .expect("a node belongs to an attempt");
-        let settings = job.settings.clone();
-        let mut ends = take_ends(job);
-        let key = |ordinal| AttemptKey {
-            job_id: id,
-            ordinal,
-            attempt,
-        };
-        if settings.launches_first && ends[0].is_success() && !settings.requirements.has_outputs {
-            // The command ended before an eviction reached it, and the other nodes only served it. An evicted node
-            // uploads no outputs, so a job that has some must run again.
-            let is_excused = |cause| {
-                cause == Cause::Preempted || (cause == Cause::TimeLimit && excuses_time_limit)
-            };
-            for end in ends.iter_mut().filter(|end| is_excused(end.fact.cause)) {
-                (end.fact.cause, end.fact.exit_code, end.fact.signal) = (Cause::ExitCode, 0, 0);
-            }
+        let mut gang = self.state.take_ended_gang(id, attempt);
+
+        self.state.excuse_idle_nodes(&mut gang);
+        if gang.has_succeeded() {
+            return self.conclude_succeeded_gang(gang);
         }
-        if gang.stopped != Some(Cause::Cancelled) && ends.iter().all(NodeEnd::is_success) {
-            for (rank, NodeEnd { fact, manifest, .. }) in (0..).zip(ends) {
-                // Only now may the checkpoint be deleted, and a publication is what tells a worker to do that.
-                let manifest =
-                    manifest.or_else(|| (rank == 0 && settings.has_checkpoint).then(Bytes::new));
-                self.conclude(Ending {
-                    key: key(rank),
-                    fact,
-                    killed: None,
-                    retryable: false,
-                    manifest,
-                });
-            }
-            return;
+
+        gang.attribute_stops_to_the_grid();
+        let decisive = gang.decisive_rank();
+        let end = self.conclude_decisive_node(&gang, decisive);
+        self.record_follower_ends(gang, decisive, end);
+    }
+
+    /// Lets every node succeed, or begin to publish its outputs.
+    fn conclude_succeeded_gang(&mut self, mut gang: EndedGang) {
+        // Only now may the checkpoint be deleted, and a publication is what tells node 0's worker to do that.
+        if gang.settings.has_checkpoint {
+            gang.ends[0].manifest.get_or_insert_with(Bytes::new);
         }
-        for (end, address) in ends.iter_mut().zip(&gang.addresses) {
-            blame_the_grid(end, address.is_empty(), &settings);
+
+        let ends = std::mem::take(&mut gang.ends);
+        for (rank, node) in (0..).zip(ends) {
+            self.conclude(Ending {
+                key: gang.key_of(rank),
+                fact: node.fact,
+                killed: None,
+                retryable: false,
+                manifest: node.manifest,
+            });
         }
-        let order = |rank: &u32| {
-            (
-                precedence(&ends[*rank as usize], &settings),
-                gang.first_failure != Some(*rank),
-            )
-        };
-        let decisive = (0..settings.nodes())
-            .min_by_key(order)
-            .expect("a job has a node");
-        let NodeEnd {
-            fact,
-            killed,
-            retryable,
-            ..
-        } = ends[decisive as usize].clone();
-        let is_requeue =
-            killed == Some(Cause::WorkerLost) && gang.stopped.is_none() && !settings.at_most_once;
-        // A requeue may have come after the first node's end.
-        let asked = ends
-            .iter()
-            .filter_map(|end| end.killed)
-            .find(|cause| *cause == Cause::Preempted);
-        let killed = if self.state.has(Feature::TighterStops) {
-            asked
-        } else {
-            killed
-        };
-        let killed = gang
-            .stopped
-            .or(killed.filter(|cause| *cause == Cause::Preempted));
-        // A job that has ended itself waits for its turn again.
-        if !matches!(fact.cause, Cause::WorkerLost | Cause::SpotReclaimed) {
-            self.state.release_reservation(id);
-        }
-        if killed == Some(Cause::Preempted) && is_interruption(fact.cause) {
-            let cpu_ms = ends
-                .iter()
-                .map(|end| end.fact.cpu_ms)
-                .fold(0, u64::saturating_add);
-            self.count_lost_cpu(&key(decisive), cpu_ms - fact.cpu_ms);
-        }
+    }
+
+    /// Concludes the decisive node of an attempt that didn't succeed. The result applies to all nodes.
+    fn conclude_decisive_node(&mut self, gang: &EndedGang, rank: u32) -> End {
+        let node = &gang.ends[rank as usize];
         let ending = Ending {
-            key: key(decisive),
-            fact,
-            killed,
-            retryable,
+            key: gang.key_of(rank),
+            fact: node.fact.clone(),
+            killed: self.state.requested_gang_stop(gang, node),
+            retryable: node.retryable,
             manifest: None,
         };
-        let end = if is_requeue {
-            self.requeue_node(ending)
+
+        // Only a job that lost a machine keeps its other workers. Any other job waits for its turn again.
+        if !is_machine_loss(node.fact.cause) {
+            self.state.release_reservation(gang.job_id);
+        }
+
+        // Concluding an evicted node counts its own CPU time as lost, but not that of the followers.
+        if ending.killed == Some(Cause::Preempted) && is_interruption(node.fact.cause) {
+            self.count_lost_cpu(&ending.key, gang.cpu_ms() - node.fact.cpu_ms);
+        }
+
+        if was_stopped_by_agent_restart(node) && gang.may_run_again() {
+            self.conclude_agent_restart(ending)
         } else {
             self.conclude(ending)
-        };
-        for (rank, NodeEnd { fact, .. }) in (0..).zip(ends).filter(|(rank, _)| *rank != decisive) {
-            let records = &mut self.state.jobs.get_mut(id).expect("it was found").records;
-            if let Some(charged) = records.get(&decisive).cloned() {
-                records.insert(
-                    rank,
-                    Record {
-                        phase: Phase::Pending,
-                        ..charged
-                    },
-                );
-            }
-            let cancelled = gang.stopped.filter(|cause| *cause == Cause::Cancelled);
-            let fact = if cancelled.is_some() {
-                fact
-            } else {
-                fact_of_follower(fact, decisive)
-            };
-            self.record_end(
-                Ending {
-                    key: key(rank),
-                    fact,
-                    killed: cancelled,
-                    retryable,
-                    manifest: None,
-                },
-                end,
-            );
         }
     }
 
     /// Charges an agent's restart to the requeues while they last, since a rolling upgrade may hit each node in turn.
-    fn requeue_node(&mut self, mut ending: Ending) -> End {
-        let job = self
-            .state
-            .jobs
-            .get_mut(ending.key.job_id)
-            .expect("a node is of a job");
-        let record = job
-            .records
-            .get_mut(&ending.key.ordinal)
-            .expect("a node has a record");
+    /// After that it counts as any other lost worker.
+    fn conclude_agent_restart(&mut self, mut ending: Ending) -> End {
+        let record = self.state.attempt_record_mut(&ending.key);
         if record.requeues >= limits::REQUEUES {
             return self.conclude(ending);
         }
         record.requeues += 1;
+
         let end = End::Retried {
             not_before_ms: self.state.time_ms,
         };
@@ -165,74 +123,234 @@ impl Transition<'_> {
         self.record_end(ending, end);
         end
     }
-}
 
-/// Takes the ends of all nodes, by rank. Their records stay pending until they are decided.
-fn take_ends(job: &mut Job) -> Vec<NodeEnd> {
-    let nodes = job.settings.nodes();
-    job.counts.running -= nodes;
-    let take = |rank| {
-        let record = job.records.get_mut(&rank).expect("a node has a record");
-        match std::mem::replace(&mut record.phase, Phase::Pending) {
-            Phase::Ended(end) => Arc::unwrap_or_clone(end),
-            phase => unreachable!("node {rank} has not ended: {phase:?}"),
-        }
-    };
-    (0..nodes).map(take).collect()
-}
+    /// Gives all other nodes the `end` that was decided for the decisive one.
+    fn record_follower_ends(&mut self, mut gang: EndedGang, decisive: u32, end: End) {
+        let ends = std::mem::take(&mut gang.ends);
+        for (rank, node) in (0..).zip(ends) {
+            if rank == decisive {
+                continue;
+            }
 
-/// Gives a node that the grid stopped the grid's cause, even if the node had ended before the signal reached it.
-fn blame_the_grid(end: &mut NodeEnd, was_unready: bool, settings: &JobSettings) {
-    match end.killed {
-        Some(Cause::SpotReclaimed) => {
-            (end.fact.cause, end.retryable) = (Cause::SpotReclaimed, true)
+            let key = gang.key_of(rank);
+            copy_charges(self.state.attempt_job_mut(&key), decisive, rank);
+
+            let mut ending = Ending {
+                key,
+                fact: node.fact,
+                killed: None,
+                retryable: node.retryable,
+                manifest: None,
+            };
+            if gang.is_cancelled() {
+                ending.killed = Some(Cause::Cancelled);
+            } else {
+                attribute_to_decisive_node(&mut ending.fact, decisive);
+            }
+            self.record_end(ending, end);
         }
-        Some(Cause::StageIn)
-            if was_unready && end.retryable && !is_interruption(end.fact.cause) =>
-        {
-            let seconds = settings.ready_time_ms.div_ceil(1_000);
-            let detail = format!(
-                "the node did not report a valid address within its ready time of {seconds} s"
-            );
-            (end.fact.cause, end.fact.detail) = (Cause::StageIn, detail.into());
-        }
-        _ => {}
     }
 }
 
+impl State {
+    /// Takes an attempt out of its job. The nodes' records stay pending until they are decided.
+    fn take_ended_gang(&mut self, id: u64, attempt: u32) -> EndedGang {
+        let job = self.jobs.get_mut(id).expect("a node is of a job");
+        let shared = job.extra_mut().gang.take();
+
+        let nodes = job.settings.nodes();
+        let ends = (0..nodes).map(|rank| take_node_end(job, rank)).collect();
+        job.counts.running -= nodes;
+
+        EndedGang {
+            job_id: id,
+            attempt,
+            settings: job.settings.clone(),
+            shared: shared.expect("a node belongs to an attempt"),
+            ends,
+        }
+    }
+
+    /// With `--launch first`, the other nodes only serve node 0's command. If that has succeeded, an idle node that was
+    /// stopped meanwhile counts as a success too.
+    fn excuse_idle_nodes(&self, gang: &mut EndedGang) {
+        let has_command_succeeded = gang.settings.launches_first && gang.ends[0].is_success();
+        // A stopped node uploads no outputs, so a job that has some must run again.
+        if !has_command_succeeded || gang.settings.requirements.has_outputs {
+            return;
+        }
+
+        for NodeEnd { fact, .. } in &mut gang.ends {
+            if self.excuses_idle_node(fact.cause) {
+                fact.cause = Cause::ExitCode;
+                fact.exit_code = 0;
+                fact.signal = 0;
+            }
+        }
+    }
+
+    /// Whether an idle node that ended by this cause doesn't fail its attempt.
+    fn excuses_idle_node(&self, cause: Cause) -> bool {
+        // A worker of an older release applies the time limit to an idle node too.
+        cause == Cause::Preempted || (cause == Cause::TimeLimit && self.has(Feature::TighterStops))
+    }
+
+    /// The stop that applies to a whole attempt: the job's cancel or time limit, or else an eviction or a requeue.
+    fn requested_gang_stop(&self, gang: &EndedGang, decisive: &NodeEnd) -> Option<Cause> {
+        if let Some(cause) = gang.shared.stopped {
+            Some(cause)
+        } else if self.was_gang_asked_to_yield(gang, decisive) {
+            Some(Cause::Preempted)
+        } else {
+            None
+        }
+    }
+
+    /// Whether an attempt was evicted or requeued. Older rules look only at the decisive node.
+    fn was_gang_asked_to_yield(&self, gang: &EndedGang, decisive: &NodeEnd) -> bool {
+        if !self.has(Feature::TighterStops) {
+            return was_asked_to_yield(decisive);
+        }
+
+        // A requeue may have come after the decisive node's end.
+        gang.ends.iter().any(was_asked_to_yield)
+    }
+}
+
+impl EndedGang {
+    fn key_of(&self, rank: u32) -> AttemptKey {
+        AttemptKey {
+            job_id: self.job_id,
+            ordinal: rank,
+            attempt: self.attempt,
+        }
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.shared.stopped == Some(Cause::Cancelled)
+    }
+
+    fn has_succeeded(&self) -> bool {
+        !self.is_cancelled() && self.ends.iter().all(NodeEnd::is_success)
+    }
+
+    fn may_run_again(&self) -> bool {
+        self.shared.stopped.is_none() && !self.settings.at_most_once
+    }
+
+    /// The CPU time of all nodes.
+    fn cpu_ms(&self) -> u64 {
+        self.ends
+            .iter()
+            .map(|node| node.fact.cpu_ms)
+            .fold(0, u64::saturating_add)
+    }
+
+    /// Gives a node that the grid stopped for a Spot notice, or for not being ready, that cause. This holds even if the
+    /// node had ended before the signal reached it.
+    fn attribute_stops_to_the_grid(&mut self) {
+        for (node, address) in self.ends.iter_mut().zip(&self.shared.addresses) {
+            if node.killed == Some(Cause::SpotReclaimed) {
+                node.fact.cause = Cause::SpotReclaimed;
+                node.retryable = true;
+            } else if failed_by_being_unready(node, address) {
+                let seconds = self.settings.ready_time_ms.div_ceil(1_000);
+                let detail = format!(
+                    "the node did not report a valid address within its ready time of {seconds} s"
+                );
+                node.fact.cause = Cause::StageIn;
+                node.fact.detail = detail.into();
+            }
+        }
+    }
+
+    /// The node with the most decisive kind of end. Among equals it is the first that failed, or else the lowest rank.
+    fn decisive_rank(&self) -> u32 {
+        (0..self.settings.nodes())
+            .min_by_key(|rank| {
+                let kind = NodeEndKind::of(&self.ends[*rank as usize], &self.settings);
+                let ended_later = self.shared.first_failure != Some(*rank);
+                (kind, ended_later)
+            })
+            .expect("a job has a node")
+    }
+}
+
+impl NodeEndKind {
+    fn of(node: &NodeEnd, settings: &JobSettings) -> Self {
+        if node.is_success() {
+            return Self::Succeeded;
+        }
+
+        match node.fact.cause {
+            Cause::Preempted => Self::Preempted,
+            Cause::WorkerLost | Cause::SpotReclaimed => Self::MachineLost,
+            cause if settings.requeues(cause, node.fact.exit_code) => Self::AskedForRequeue,
+            Cause::OutOfMemory | Cause::TimeLimit => Self::ExceededLimit,
+            Cause::Gang => Self::StoppedForPeer,
+            _ => Self::OtherFailure,
+        }
+    }
+}
+
+/// Takes a node's end out of its record, which is left pending.
+fn take_node_end(job: &mut Job, rank: u32) -> NodeEnd {
+    let record = job.records.get_mut(&rank).expect("a node has a record");
+    match std::mem::replace(&mut record.phase, Phase::Pending) {
+        Phase::Ended(end) => Arc::unwrap_or_clone(end),
+        phase => unreachable!("node {rank} has not ended: {phase:?}"),
+    }
+}
+
+/// Whether a node was stopped because it had no valid `address` in time, and its own end gives no better reason.
+fn failed_by_being_unready(node: &NodeEnd, address: &str) -> bool {
+    let was_unready = node.killed == Some(Cause::StageIn) && address.is_empty();
+    let has_better_reason = !node.retryable || is_interruption(node.fact.cause);
+
+    was_unready && !has_better_reason
+}
+
+fn was_asked_to_yield(node: &NodeEnd) -> bool {
+    node.killed == Some(Cause::Preempted)
+}
+
+/// Whether a restart of its worker's agent stopped a node, which [`State::stop_cause`] records as `WorkerLost`.
+fn was_stopped_by_agent_restart(node: &NodeEnd) -> bool {
+    node.killed == Some(Cause::WorkerLost)
+}
+
+/// Whether a cause comes from outside the job: a lost machine, an eviction or a requeue.
 fn is_interruption(cause: Cause) -> bool {
-    matches!(
-        cause,
-        Cause::WorkerLost | Cause::SpotReclaimed | Cause::Preempted
-    )
+    is_machine_loss(cause) || cause == Cause::Preempted
 }
 
-/// The lowest value decides the attempt. Ends that can't be the consequence of another node's end come first.
-fn precedence(end: &NodeEnd, settings: &JobSettings) -> u8 {
-    match end.fact.cause {
-        _ if end.is_success() => 6,
-        Cause::Preempted => 0,
-        Cause::WorkerLost | Cause::SpotReclaimed => 1,
-        cause if settings.requeues(cause, end.fact.exit_code) => 2,
-        Cause::OutOfMemory | Cause::TimeLimit => 3,
-        Cause::Gang => 5,
-        _ => 4,
-    }
+/// Gives a follower the decisive node's counts of retries and requeues, so that all nodes have the same budgets left.
+fn copy_charges(job: &mut Job, decisive: u32, follower: u32) {
+    // The decisive node has no record if its task has ended, and then no budget matters.
+    let Some(charged) = job.records.get(&decisive) else {
+        return;
+    };
+
+    let record = Record {
+        phase: Phase::Pending,
+        ..charged.clone()
+    };
+    job.records.insert(follower, record);
 }
 
-/// The fact of a node that didn't decide its attempt. Its own end moves to the detail, so that it isn't the job's result.
-fn fact_of_follower(fact: EndedAttempt, decisive: u32) -> EndedAttempt {
+/// Gives a follower the cause `gang` and moves its own end to the detail, so that it isn't taken for the job's result.
+/// A follower that was interrupted keeps its cause.
+fn attribute_to_decisive_node(fact: &mut EndedAttempt, decisive: u32) {
     if is_interruption(fact.cause) {
-        return fact;
+        return;
     }
+
     let mut detail = format!("node {decisive} ended the attempt");
     if fact.cause != Cause::Gang {
         let own = describe_end(fact.cause, Some(fact.exit_code), fact.signal, &fact.detail);
         detail += &format!("; this node ended by {own}");
     }
-    EndedAttempt {
-        cause: Cause::Gang,
-        detail: cut(&detail, limits::DETAIL_BYTES).into(),
-        ..fact
-    }
+
+    fact.cause = Cause::Gang;
+    fact.detail = cut(&detail, limits::DETAIL_BYTES).into();
 }

@@ -15,83 +15,61 @@ use crate::{
     job::{Job, Kill, NodeEnd, Phase, Record},
 };
 
-impl State {
-    /// The reason why an attempt was stopped: `asked` by the grid, or `WorkerLost` if a restarted agent stopped its node.
-    pub(in crate::apply) fn stop_cause(
-        &self,
-        key: &AttemptKey,
-        ended: &Ended,
-        asked: Option<Cause>,
-    ) -> Option<Cause> {
-        let was_restarted = ended.agent_restarted
-            && ended.cause() == Cause::WorkerLost
-            && self.nodes_of(key.job_id) > 0
-            && self.has(Feature::TighterStops);
-        match asked {
-            None | Some(Cause::Gang | Cause::ExitCode) if was_restarted => Some(Cause::WorkerLost),
-            asked => asked,
-        }
-    }
-}
-
 impl Transition<'_> {
     /// Handles the end of a lease: decides on a task at once, and on a node together with the other nodes.
     pub(in crate::apply) fn end_attempt(&mut self, ending: Ending) {
         if self.state.nodes_of(ending.key.job_id) == 0 {
             self.conclude(ending);
-            return;
+        } else {
+            self.end_node(ending);
         }
-        let Ending {
-            key,
-            fact,
-            killed,
-            retryable,
-            manifest,
-        } = ending;
-        let id = key.job_id;
-        let rank = key.ordinal;
-        let end = NodeEnd {
-            fact,
-            killed,
-            retryable,
-            manifest,
+    }
+
+    /// Keeps a node's end in its record, and stops the other nodes if that end finishes the attempt. The last node's
+    /// end decides the attempt.
+    fn end_node(&mut self, ending: Ending) {
+        let id = ending.key.job_id;
+        let rank = ending.key.ordinal;
+        let node = NodeEnd {
+            fact: ending.fact,
+            killed: ending.killed,
+            retryable: ending.retryable,
+            manifest: ending.manifest,
         };
-        let job = self.state.jobs.get_mut(id).expect("a node is of a job");
-        let succeeded = end.is_success();
-        let finishes_all = rank == 0 && job.settings.launches_first;
-        job.records
-            .get_mut(&rank)
-            .expect("a node has a record")
-            .phase = Phase::Ended(Arc::new(end));
+        let has_failed = !node.is_success();
+
+        let job = self.state.attempt_job_mut(&ending.key);
+        job.records[&rank].phase = Phase::Ended(Arc::new(node));
+        // A node counts as running until its attempt is decided.
         job.counts.running += 1;
+        let ran_the_only_command = rank == 0 && job.settings.launches_first;
         let is_last = job.records.values().all(|record| record.lease().is_none());
         self.touch_range(id, rank, 1);
-        if !succeeded {
-            self.fail_gang(id, rank, killed);
-        } else if finishes_all {
-            self.kill_nodes(id, Cause::ExitCode, |_| true);
+
+        if has_failed {
+            self.fail_gang(id, rank, ending.killed);
+        } else if ran_the_only_command {
+            // This cause tells the idle nodes to finish as a success.
+            self.kill_all_nodes(id, Cause::ExitCode);
         }
+
         if is_last {
-            self.decide_gang(id, key.attempt);
+            self.decide_gang(id, ending.key.attempt);
         }
     }
 
     /// Stops the attempts that have a node on a machine that is being reclaimed, while node 0 can still save a checkpoint.
-    pub(in crate::apply) fn stop_gangs_on(&mut self, session: u64) {
-        let leases = &self
-            .state
-            .sessions
-            .get(&session)
-            .expect("it was looked up")
-            .holds
-            .leases;
+    pub(in crate::apply) fn stop_gangs_on(&mut self, session_id: u64) {
+        let leases = &self.state.sessions[&session_id].holds.leases;
         let nodes: Vec<(u64, u32)> = leases
             .iter()
             .copied()
             .filter(|(id, _)| self.state.nodes_of(*id) > 0)
             .collect();
+
         for (id, rank) in nodes {
-            if self.kill_nodes(id, Cause::SpotReclaimed, |other| other == rank) {
+            let is_new_stop = self.kill_node(id, rank, Cause::SpotReclaimed);
+            if is_new_stop {
                 self.fail_gang(id, rank, None);
                 self.touch(id);
             }
@@ -101,116 +79,169 @@ impl Transition<'_> {
     /// Ends a multi-node job for good once its nodes have stopped. Returns the number of nodes that this concerns, which
     /// is 0 for a repeat; `None` if the job has no such attempt.
     pub(in crate::apply) fn stop_gang(&mut self, id: u64, cause: Cause) -> Option<u32> {
-        if self.state.jobs.get(id)?.gang()?.stopped.is_some() {
+        let gang = self.state.jobs.get(id)?.gang()?;
+        if gang.stopped.is_some() {
             return Some(0);
         }
+
         self.gang_mut(id).stopped = Some(cause);
-        self.kill_nodes(id, cause, |_| true);
+        self.kill_all_nodes(id, cause);
         self.touch(id);
         Some(self.state.nodes_of(id))
     }
 
-    /// Stops an attempt because the nodes of these ranks, at least one, can't be started.
+    /// Stops an attempt because the nodes of these ranks, at least one and in ascending order, can't be started.
     pub(super) fn fail_unready(&mut self, id: u64, ranks: &[u32]) {
-        self.kill_nodes(id, Cause::StageIn, |rank| ranks.contains(&rank));
+        for rank in ranks {
+            self.kill_node(id, *rank, Cause::StageIn);
+        }
+
         self.fail_gang(id, ranks[0], None);
         self.touch(id);
     }
 
+    /// Stops all nodes of an attempt at its first failure, and does nothing at later ones. `killed` is the reason why the
+    /// failed node was asked to stop before it ended, if it was.
     fn fail_gang(&mut self, id: u64, rank: u32, killed: Option<Cause>) {
-        if self.gang_mut(id).first_failure.is_some() {
+        let gang = self.gang_mut(id);
+        if gang.first_failure.is_some() {
             return;
         }
-        self.gang_mut(id).first_failure = Some(rank);
-        self.kill_nodes(id, Cause::Gang, |_| true);
+        gang.first_failure = Some(rank);
+
+        self.kill_all_nodes(id, Cause::Gang);
+
+        // A job that was evicted or requeued is meant to give up its workers.
         if killed != Some(Cause::Preempted) {
-            self.reserve_survivors(id);
+            self.state.reserve_survivors(id);
         }
     }
 
-    /// Asks the selected nodes to stop that weren't asked before. Returns whether there were any.
-    fn kill_nodes(&mut self, id: u64, cause: Cause, selects: impl Fn(u32) -> bool) -> bool {
-        let State { jobs, index, .. } = &mut *self.state;
-        let job = jobs.get_mut(id).expect("a node is of a job");
-        let mut any = false;
-        for ordinal in (0..job.settings.nodes()).filter(|rank| selects(*rank)) {
-            let record = job.records.get_mut(&ordinal).expect("a node has a record");
-            let key = AttemptKey {
-                job_id: id,
-                ordinal,
-                attempt: record.attempt,
-            };
-            let Some(lease) = record.lease_mut().filter(|lease| lease.kill.is_none()) else {
-                continue;
-            };
-            lease.kill = Some(Kill {
-                index: *index,
-                cause,
-            });
-            self.events.push(Event::KillAsked {
-                session: lease.session,
-                key,
-                cause,
-            });
-            any = true;
+    fn kill_all_nodes(&mut self, id: u64, cause: Cause) {
+        for rank in 0..self.state.nodes_of(id) {
+            self.kill_node(id, rank, cause);
         }
-        any
     }
 
-    /// Keeps a failed attempt's workers until it is known whether a machine was lost.
+    /// Asks a node to stop. Returns false if it has ended or was asked before.
+    fn kill_node(&mut self, id: u64, rank: u32, cause: Cause) -> bool {
+        let job = self.state.jobs.get_mut(id).expect("a node is of a job");
+        let record = job.records.get_mut(&rank).expect("a node has a record");
+        let key = AttemptKey {
+            job_id: id,
+            ordinal: rank,
+            attempt: record.attempt,
+        };
+
+        let Some(lease) = record.lease_mut() else {
+            return false;
+        };
+        if lease.kill.is_some() {
+            return false;
+        }
+
+        lease.kill = Some(Kill {
+            index: self.state.index,
+            cause,
+        });
+        self.events.push(Event::KillAsked {
+            session: lease.session,
+            key,
+            cause,
+        });
+        true
+    }
+}
+
+impl State {
+    /// The reason why an attempt was stopped: `asked` by the grid, or `WorkerLost` if a restarted agent stopped its node.
+    pub(in crate::apply) fn stop_cause(
+        &self,
+        key: &AttemptKey,
+        ended: &Ended,
+        asked: Option<Cause>,
+    ) -> Option<Cause> {
+        // A stop that only follows from another node's end must not hide the restart.
+        let has_no_stop_of_its_own = matches!(asked, None | Some(Cause::Gang | Cause::ExitCode));
+
+        if has_no_stop_of_its_own && self.is_node_lost_to_restart(key, ended) {
+            Some(Cause::WorkerLost)
+        } else {
+            asked
+        }
+    }
+
+    /// Whether a worker reports that the restart of its agent ended a node. Older rules ignore that.
+    fn is_node_lost_to_restart(&self, key: &AttemptKey, ended: &Ended) -> bool {
+        ended.agent_restarted
+            && ended.cause() == Cause::WorkerLost
+            && self.nodes_of(key.job_id) > 0
+            && self.has(Feature::TighterStops)
+    }
+
+    /// Reserves a failed attempt's workers for its job, until it is known whether a machine was lost.
     fn reserve_survivors(&mut self, id: u64) {
-        let state = &mut *self.state;
-        let Some(job) = state.jobs.get(id).filter(|job| job.awaits_nodes()) else {
+        let Some(job) = self.jobs.get(id).filter(|job| job.awaits_nodes()) else {
             return;
         };
-        let session_of = |record: &Record| match &record.phase {
-            Phase::Ended(end) => Some(end.fact.session),
-            _ => record.lease().map(|lease| lease.session),
-        };
-        let survives = |id: &u64| {
-            state
-                .sessions
-                .get(id)
-                .is_some_and(|session| session.could_run_node(&job.settings.requirements))
-        };
-        let sessions: Vec<u64> = job
-            .records
-            .values()
-            .filter_map(session_of)
-            .filter(survives)
-            .collect();
-        let Some(descriptor) = sessions
-            .first()
-            .and_then(|id| state.sessions.get(id))
-            .map(|first| &first.descriptor)
-        else {
+        let sessions = self.surviving_node_sessions(job);
+        let Some(first) = sessions.first() else {
             return;
         };
-        let waits =
-            |kept: &GangReservation| state.jobs.get(kept.job).is_some_and(Job::awaits_nodes);
-        if state.has(Feature::Reservations) {
-            let pool = descriptor.pool.clone();
-            let zone = descriptor.zone().to_owned();
-            state.add_reservation(Reservation {
-                job_id: id,
-                sessions,
-                pool,
-                zone,
-                ..Reservation::default()
-            });
-        } else if !state
-            .gang_reservations
-            .get(&*descriptor.pool)
-            .is_some_and(waits)
-        {
-            let reservation = GangReservation {
-                job: id,
-                zone: descriptor.zone().into(),
-                sessions,
-            };
-            state
-                .gang_reservations
-                .insert(descriptor.pool.as_str().into(), reservation);
+
+        // All nodes are in one pool and zone.
+        let descriptor = &self.sessions[first].descriptor;
+        let reservation = Reservation {
+            job_id: id,
+            sessions,
+            pool: descriptor.pool.clone(),
+            zone: descriptor.zone().to_owned(),
+            ..Reservation::default()
+        };
+
+        if self.has(Feature::Reservations) {
+            self.add_reservation(reservation);
+        } else {
+            self.add_legacy_gang_reservation(reservation);
         }
+    }
+
+    /// The sessions of a job's nodes that could run a node again, by rank.
+    fn surviving_node_sessions(&self, job: &Job) -> Vec<u64> {
+        let requirements = &job.settings.requirements;
+        job.records
+            .values()
+            .filter_map(session_of_node)
+            .filter(|id| {
+                let session = self.sessions.get(id);
+                session.is_some_and(|session| session.could_run_node(requirements))
+            })
+            .collect()
+    }
+
+    /// Before [`Feature::Reservations`] a pool has one reservation, which a job keeps as long as it waits for nodes.
+    fn add_legacy_gang_reservation(&mut self, reservation: Reservation) {
+        if let Some(existing) = self.gang_reservations.get(&*reservation.pool)
+            && self.jobs.get(existing.job).is_some_and(Job::awaits_nodes)
+        {
+            return;
+        }
+
+        let legacy = GangReservation {
+            job: reservation.job_id,
+            zone: reservation.zone.into(),
+            sessions: reservation.sessions,
+        };
+        self.gang_reservations
+            .insert(reservation.pool.into(), legacy);
+    }
+}
+
+/// The session on which a node runs or has ended.
+fn session_of_node(record: &Record) -> Option<u64> {
+    match &record.phase {
+        Phase::Leased(lease) => Some(lease.session),
+        Phase::Ended(end) => Some(end.fact.session),
+        Phase::Pending | Phase::Backoff { .. } | Phase::Publishing(_) => None,
     }
 }
