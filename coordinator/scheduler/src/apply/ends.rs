@@ -155,7 +155,9 @@ impl Transition<'_> {
 
     /// Cancels the rest of an array if it has reached its limit of failures.
     fn enforce_max_failures(&mut self, id: u64) {
-        let job = self.state.jobs.get(id).expect("it was found");
+        let Some(job) = self.state.jobs.get(id) else {
+            return;
+        };
         let failed = job.counts.failed;
         let max_failures = job.settings.max_failures;
         let has_reached_limit = max_failures > 0 && failed >= max_failures;

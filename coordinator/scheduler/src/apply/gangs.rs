@@ -171,9 +171,12 @@ impl Transition<'_> {
             return false;
         }
 
+        if gang.is_stopping() {
+            return true;
+        }
         // A restarted agent stages again and repeats its report, perhaps with another port.
         let is_repeat = !gang.addresses[rank as usize].is_empty();
-        if is_repeat || gang.is_stopping() {
+        if is_repeat {
             return true;
         }
 

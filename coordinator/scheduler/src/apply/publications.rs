@@ -113,12 +113,18 @@ impl State {
     /// Assigns an orphaned publication to a session. Returns false if the session or that orphan doesn't exist any more.
     fn adopt_publication(&mut self, session_id: u64, key: &AttemptKey) -> bool {
         let task = (key.job_id, key.ordinal);
-        if !self.sessions.contains_key(&session_id) || !self.indexes.orphans.contains(&task) {
+        let Some(session) = self.sessions.get_mut(&session_id) else {
+            return false;
+        };
+        if !self.indexes.orphans.contains(&task) {
             return false;
         }
 
-        let index = self.index;
-        let record = self.attempt_record_mut(key);
+        let job = self
+            .jobs
+            .get_mut(key.job_id)
+            .expect("a publication is of a job");
+        let record = &mut job.records[&key.ordinal];
         if record.attempt != key.attempt {
             return false;
         }
@@ -126,8 +132,7 @@ impl State {
             return false;
         };
 
-        Arc::make_mut(publication).assigned = Some((session_id, index));
-        let session = self.live_session_mut(session_id);
+        Arc::make_mut(publication).assigned = Some((session_id, self.index));
         session.holds.publications.insert(task);
         self.indexes.orphans.remove(&task);
         true
@@ -141,15 +146,18 @@ impl State {
             return None;
         }
 
-        let job = self.attempt_job_mut(key);
-        let phase = std::mem::replace(&mut job.records[&key.ordinal].phase, Phase::Pending);
+        let job = self.jobs.get_mut(key.job_id)?;
+        let record = job.records.get_mut(&key.ordinal)?;
+        let phase = std::mem::replace(&mut record.phase, Phase::Pending);
         let Phase::Publishing(publication) = phase else {
             return None;
         };
         job.counts.publishing -= 1;
 
-        let holds = &mut self.live_session_mut(session_id).holds;
-        holds.publications.remove(&(key.job_id, key.ordinal));
+        if let Some(session) = self.sessions.get_mut(&session_id) {
+            let task = (key.job_id, key.ordinal);
+            session.holds.publications.remove(&task);
+        }
         Some(Arc::unwrap_or_clone(publication))
     }
 

@@ -14,7 +14,7 @@ use crate::{
     Feature, State,
     job::{EndedAttempt, Job, TaskPhase},
     limits,
-    resources::session::{Health, Row},
+    resources::session::{Health, Row, Session},
 };
 
 /// The exit code of a shell whose command can't be executed.
@@ -68,7 +68,9 @@ impl Transition<'_> {
     pub(super) fn note_health(&mut self, session_id: u64, key: &AttemptKey, fact: &EndedAttempt) {
         let now_ms = self.state.time_ms;
         let needs_evidence = self.state.has(Feature::QuarantineEvidence);
-        let health = &mut self.state.live_session_mut(session_id).health;
+        let Some(Session { health, .. }) = self.state.sessions.get_mut(&session_id) else {
+            return;
+        };
 
         if is_success(fact) {
             health.note_success(now_ms);
@@ -92,8 +94,10 @@ impl Transition<'_> {
         key: &AttemptKey,
         fact: &EndedAttempt,
     ) {
-        let health = &self.state.sessions[&session_id].health;
-        if health.quarantined.is_some() {
+        let Some(session) = self.state.sessions.get(&session_id) else {
+            return;
+        };
+        if session.health.quarantined.is_some() {
             return;
         }
 
@@ -202,7 +206,7 @@ impl State {
         row.count = row.count.saturating_add(1);
         row.lowest = row.lowest.min(key.ordinal);
         row.highest = row.highest.max(key.ordinal);
-        self.live_session_mut(session_id).health.failed_row = row;
+        self.sessions.get_mut(&session_id)?.health.failed_row = row;
         Some(row)
     }
 

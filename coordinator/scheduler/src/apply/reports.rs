@@ -59,6 +59,12 @@ impl State {
         has_too_many_entries || manifest.encoded_len() > limits::MANIFEST_BYTES
     }
 
+    /// The number of the last item that was applied for a session; 0 if the session doesn't live.
+    fn last_applied_sequence(&self, session_id: u64) -> u64 {
+        let session = self.sessions.get(&session_id);
+        session.map_or(0, |session| session.applied_sequence)
+    }
+
     /// The verdict on a repeated or refused item, derived from the attempt's current state.
     fn verdict_of(&self, session: u64, key: &AttemptKey) -> Verdict {
         let Some(job) = self.jobs.get(key.job_id) else {
@@ -83,10 +89,10 @@ impl State {
 
     /// Whether the end of an attempt that wasn't asked to stop says anything about the health of its worker.
     fn end_bears_on_health(&self, job_id: u64, fact: &EndedAttempt) -> bool {
-        let settings = &self.jobs.get(job_id).expect("it was found").settings;
-        let is_requeue = settings.requeues(fact.cause, fact.exit_code);
+        let job = self.jobs.get(job_id);
+        let is_requeue = job.is_some_and(|job| job.settings.requeues(fact.cause, fact.exit_code));
         // A node's failure says nothing about its worker, since any other node may have caused it.
-        let is_node = settings.nodes() > 0;
+        let is_node = self.nodes_of(job_id) > 0;
 
         !is_requeue && !is_node
     }
@@ -96,7 +102,7 @@ impl Transition<'_> {
     /// Applies the items of a report that are new. The outcome has a verdict for each item that was a repeat or was refused.
     pub fn report(&mut self, command: &WorkerReport) -> Outcome {
         let session_id = command.session;
-        let applied_before = self.state.sessions[&session_id].applied_sequence;
+        let applied_before = self.state.last_applied_sequence(session_id);
 
         let Some(report) = &command.report else {
             return Outcome::Reported {
@@ -129,7 +135,7 @@ impl Transition<'_> {
 
         self.state.promote_ahead_leases(session_id);
         Outcome::Reported {
-            applied_sequence: self.state.sessions[&session_id].applied_sequence,
+            applied_sequence: self.state.last_applied_sequence(session_id),
             gap: false,
             verdicts,
         }
@@ -190,7 +196,9 @@ impl Transition<'_> {
         let Some(lease) = self.take_lease(session_id, key) else {
             return false;
         };
-        self.state.live_session_mut(session_id).sated = true;
+        if let Some(session) = self.state.sessions.get_mut(&session_id) {
+            session.sated = true;
+        }
         self.events.push(Event::AttemptReturned {
             session: session_id,
             key: *key,
@@ -225,10 +233,11 @@ impl Transition<'_> {
         };
         let fact = fact_of(&lease, key, ended, self.state.wall_ms);
 
-        let session = self.state.live_session_mut(session_id);
-        session.sated = false;
-        let descriptor = session.descriptor.clone();
-        self.charge(&descriptor, key.job_id, &lease, &fact);
+        if let Some(session) = self.state.sessions.get_mut(&session_id) {
+            session.sated = false;
+            let descriptor = session.descriptor.clone();
+            self.charge(&descriptor, key.job_id, &lease, &fact);
+        }
 
         if let Some(start_ms) = fact.start_ms {
             let job = self.state.attempt_job_mut(key);

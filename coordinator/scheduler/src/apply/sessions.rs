@@ -149,11 +149,12 @@ impl State {
     }
 
     pub(crate) fn admit_cordon(&self, set: &SetCordon) -> Result<(), Rejection> {
-        let Some(id) = self.indexes.workers.get(set.worker.as_str()) else {
+        let id = self.indexes.workers.get(set.worker.as_str());
+        let Some(session) = id.and_then(|id| self.sessions.get(id)) else {
             return Err(worker_not_found(&set.worker));
         };
 
-        if !set.cordoned && self.sessions[id].draining.is_some() {
+        if !set.cordoned && session.draining.is_some() {
             let message = format!("worker `{}` is draining, which can't be undone", set.worker);
             return Err(Rejection::conflict(ErrorReason::WorkerDraining, message)
                 .hint("restart the worker to return it to service"));
@@ -427,7 +428,10 @@ impl Transition<'_> {
 
     /// Emits the event that says whether a live session is silent now, and whether it gets tasks.
     pub(super) fn announce_session_change(&mut self, id: u64) {
-        let session = &self.state.sessions[&id];
+        let Some(session) = self.state.sessions.get(&id) else {
+            return;
+        };
+
         self.events.push(Event::SessionChanged {
             session: id,
             silent: session.silent_since_ms.is_some(),

@@ -63,8 +63,10 @@ impl Transition<'_> {
     /// Lets every node succeed, or begin to publish its outputs.
     fn conclude_succeeded_gang(&mut self, mut gang: EndedGang) {
         // Only now may the checkpoint be deleted, and a publication is what tells node 0's worker to do that.
-        if gang.settings.has_checkpoint {
-            gang.ends[0].manifest.get_or_insert_with(Bytes::new);
+        if gang.settings.has_checkpoint
+            && let Some(first) = gang.ends.first_mut()
+        {
+            first.manifest.get_or_insert_with(Bytes::new);
         }
 
         let ends = std::mem::take(&mut gang.ends);
@@ -195,7 +197,7 @@ impl State {
         cause == Cause::Preempted || (cause == Cause::TimeLimit && self.has(Feature::TighterStops))
     }
 
-    /// The stop that applies to a whole attempt: the job's cancel or time limit, or else an eviction or a requeue.
+    /// The stop that applies to a whole attempt: one that ends the job, such as a cancel, or else an eviction or a requeue.
     fn requested_gang_stop(&self, gang: &EndedGang, decisive: &NodeEnd) -> Option<Cause> {
         if let Some(cause) = gang.shared.stopped {
             Some(cause)

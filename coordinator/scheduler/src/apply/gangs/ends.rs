@@ -185,12 +185,12 @@ impl State {
             return;
         };
         let sessions = self.surviving_node_sessions(job);
-        let Some(first) = sessions.first() else {
+        let Some(first) = sessions.first().and_then(|id| self.sessions.get(id)) else {
             return;
         };
 
         // All nodes are in one pool and zone.
-        let descriptor = &self.sessions[first].descriptor;
+        let descriptor = &first.descriptor;
         let reservation = Reservation {
             job_id: id,
             sessions,

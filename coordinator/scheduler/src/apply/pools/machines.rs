@@ -99,8 +99,9 @@ impl Transition<'_> {
             return Outcome::Count(0);
         }
 
-        if let Some(id) = self.state.session_on(name, machine) {
-            let session = self.state.live_session_mut(id);
+        if let Some(id) = self.state.session_on(name, machine)
+            && let Some(session) = self.state.sessions.get_mut(&id)
+        {
             let holds = &session.holds;
             if !holds.leases.is_empty() || !holds.publications.is_empty() {
                 return Outcome::Count(0);
@@ -291,7 +292,9 @@ fn group_machine_with_worker(pool: &Pool, worker: &str) -> Option<Arc<str>> {
 
 /// Removes a machine's second record. If that says that the machine has joined or is retired, the kept one does too.
 fn merge_machines(pool: &mut Pool, kept_name: &str, duplicate_name: &str) {
-    let duplicate = pool.machines.remove(duplicate_name).expect("it was found");
+    let Some(duplicate) = pool.machines.remove(duplicate_name) else {
+        return;
+    };
 
     let kept = &mut pool.machines[kept_name];
     kept.joined |= duplicate.joined;

@@ -82,20 +82,30 @@ impl Health {
 impl Transition<'_> {
     /// Adds a failure to the evidence against a worker, and quarantines the worker if that is enough.
     pub(super) fn weigh_failure(&mut self, id: u64, key: &AttemptKey, fact: &EndedAttempt) {
-        let job = self.state.jobs.get(key.job_id).expect("it was found");
+        let Some(job) = self.state.jobs.get(key.job_id) else {
+            return;
+        };
         let owner = job.settings.owner.clone();
 
-        // These two count during a quarantine too.
-        let mut streak_reason = None;
-        if !wants_another_worker(fact) {
-            streak_reason = self.state.fails_what_others_do(id, key);
-            self.state.evidence_mut(id).confirm_suspicion(&owner);
+        // The streak and the confirmations grow during a quarantine too.
+        let is_comparable = !wants_another_worker(fact);
+        let streak_reason = if is_comparable {
+            self.state.fails_what_others_do(id, key)
+        } else {
+            None
+        };
+
+        let Some(Session { health, .. }) = self.state.sessions.get_mut(&id) else {
+            return;
+        };
+        let evidence = &mut health.evidence;
+        if is_comparable {
+            evidence.confirm_suspicion(&owner);
         }
-        if self.state.sessions[&id].health.quarantined.is_some() {
+        if health.quarantined.is_some() {
             return;
         }
 
-        let evidence = self.state.evidence_mut(id);
         evidence.note_failed_owner(&owner);
         if evidence.suspicion.is_none()
             && let Some(reason) = streak_reason.or_else(|| evidence.fails_to_stage(fact))
@@ -122,7 +132,10 @@ impl Transition<'_> {
             return;
         }
 
-        let Some(suspicion) = &self.state.sessions[&id].health.evidence.suspicion else {
+        let Some(session) = self.state.sessions.get(&id) else {
+            return;
+        };
+        let Some(suspicion) = &session.health.evidence.suspicion else {
             return;
         };
         if self.state.may_quarantine(id) && !self.state.holds_up_others(id) {
@@ -182,9 +195,10 @@ impl State {
     /// the task's previous attempt failed to stage.
     pub(super) fn weigh_success(&mut self, id: u64, key: &AttemptKey) {
         // A quarantine keeps its evidence: tasks that were staged before the fault may still succeed.
-        let health = &mut self.live_session_mut(id).health;
-        if health.quarantined.is_none() {
-            health.evidence = Evidence::default();
+        if let Some(session) = self.sessions.get_mut(&id)
+            && session.health.quarantined.is_none()
+        {
+            session.health.evidence = Evidence::default();
         }
 
         if let Some(other_id) = self.session_that_failed_to_stage(key)
@@ -218,19 +232,18 @@ impl State {
             .map(|(id, _)| *id)
             .collect();
 
-        let until_ms = self.time_ms + limits::FIRST_QUARANTINE_MS;
         for id in quarantined {
-            self.evidence_mut(id).until_ms = until_ms;
+            self.evidence_mut(id).until_ms = self.time_ms + limits::FIRST_QUARANTINE_MS;
             self.schedule_review(id);
         }
     }
 
     /// Schedules a quarantine's next review: at its expiry, or sooner if it rests on one owner's tasks.
     fn schedule_review(&mut self, id: u64) {
-        let soon_ms = self.time_ms + limits::QUARANTINE_REVIEW_MS;
+        let now_ms = self.time_ms;
         let evidence = self.evidence_mut(id);
         let review_ms = match evidence.sole_witness() {
-            Some(_) => evidence.until_ms.min(soon_ms),
+            Some(_) => evidence.until_ms.min(now_ms + limits::QUARANTINE_REVIEW_MS),
             None => evidence.until_ms,
         };
 
@@ -244,7 +257,7 @@ impl State {
 
     /// The reason for a quarantine, if many jobs of several owners failed on a worker while tasks succeeded elsewhere.
     fn fails_for_many_owners(&self, id: u64) -> Option<String> {
-        let evidence = &self.sessions[&id].health.evidence;
+        let evidence = &self.sessions.get(&id)?.health.evidence;
         if evidence.failed_owners.len() < limits::QUARANTINE_OWNERS {
             return None;
         }

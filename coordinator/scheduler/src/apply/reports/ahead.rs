@@ -2,7 +2,7 @@
 
 use proto::v1::AttemptKey;
 
-use crate::{State, resources::shape::Shape};
+use crate::{State, job::Record, resources::shape::Shape};
 
 /// A lease that is about to get or lose its capacity.
 struct MovingLease {
@@ -37,12 +37,21 @@ impl State {
     /// The oldest lease that a session holds ahead, if the session has the free capacity for it.
     fn next_promoted_lease(&self, session_id: u64) -> Option<MovingLease> {
         let session = self.sessions.get(&session_id)?;
-        let &(_, job_id, ordinal) = session.holds.ahead.get_min()?;
-        let oldest = self
-            .lease_held_ahead(job_id, ordinal)
-            .expect("a lease has a record");
+        let &(granted_index, job_id, ordinal) = session.holds.ahead.get_min()?;
+        let job = self.jobs.get(job_id).expect("a lease is of a job");
+        let lease = job.records[&ordinal].lease().expect("a lease has a record");
 
-        oldest.shape.fits(&session.free()).then_some(oldest)
+        let shape = lease.shape(job.settings.shape());
+        if !shape.fits(&session.free()) {
+            return None;
+        }
+
+        Some(MovingLease {
+            job_id,
+            ordinal,
+            granted_index,
+            shape,
+        })
     }
 
     /// A task's lease, if it holds no capacity yet.
@@ -64,9 +73,14 @@ impl State {
     /// A session's first lease of this shape that holds capacity although its task hasn't started. A task that runs at
     /// most once is never chosen.
     fn overtaken_lease(&self, session_id: u64, shape: &Shape) -> Option<MovingLease> {
-        for &(job_id, ordinal) in &self.sessions[&session_id].holds.leases {
-            let job = self.jobs.get(job_id).expect("a lease is of a job");
-            let lease = job.records[&ordinal].lease().expect("a lease has a record");
+        let session = self.sessions.get(&session_id)?;
+        for &(job_id, ordinal) in &session.holds.leases {
+            let Some(job) = self.jobs.get(job_id) else {
+                continue;
+            };
+            let Some(lease) = job.records.get(&ordinal).and_then(Record::lease) else {
+                continue;
+            };
 
             let holds_unused_capacity = !lease.ahead && lease.start_ms.is_none();
             let has_shape = lease.shape(job.settings.shape()) == *shape;
