@@ -222,8 +222,8 @@ struct Planner<'s> {
     wake_ms: Option<u64>,
     gangs: Gangs<'s>,
     preempting: Preempting<'s>,
-    steps: usize,
-    tasks: usize,
+    steps_left: usize,
+    tasks_left: usize,
     grants: Vec<GrantRun>,
 }
 
@@ -257,7 +257,7 @@ impl<'s> Planner<'s> {
         let of_pools = workers
             .iter_mut()
             .filter(|worker| state.pools.contains_key(&*worker.descriptor.pool));
-        of_pools.for_each(|worker| worker.tenure = WorkerLifetime::Pooled);
+        of_pools.for_each(|worker| worker.lifetime = WorkerLifetime::Pooled);
         let mut capacity = Shape::default();
         workers
             .iter()
@@ -288,8 +288,8 @@ impl<'s> Planner<'s> {
             wake_ms: None,
             preempting: Preempting::default(),
             gangs: Gangs::default(),
-            steps: budget,
-            tasks: limits::GRANTS_IN_AN_ENTRY,
+            steps_left: budget,
+            tasks_left: limits::GRANTS_IN_AN_ENTRY,
             grants: Vec::new(),
         }
     }
@@ -325,13 +325,13 @@ impl<'s> Planner<'s> {
     fn add_workers(&mut self, joining: impl IntoIterator<Item = &'s WorkerDescriptor>) {
         for (descriptor, session) in joining.into_iter().zip(self.state.next_session()..) {
             self.capacity.add(&descriptor.capacity);
-            let tenure = if self.state.pools.contains_key(&*descriptor.pool) {
+            let lifetime = if self.state.pools.contains_key(&*descriptor.pool) {
                 WorkerLifetime::Expected
             } else {
                 WorkerLifetime::Fixed
             };
             self.workers.push(Worker {
-                tenure,
+                lifetime,
                 ..Worker::new(session, descriptor)
             });
         }
@@ -403,7 +403,7 @@ impl<'s> Planner<'s> {
     }
 
     /// Whether tasks of this bucket may be granted at all.
-    fn open(&self, bucket: &Bucket) -> bool {
+    fn is_open(&self, bucket: &Bucket) -> bool {
         !self.queue(bucket).paused && !self.state.awaits_publications(bucket)
     }
 
@@ -416,14 +416,14 @@ impl<'s> Planner<'s> {
 
     /// Tasks of a head that this plan may still grant.
     fn pending(&self, head: &Head) -> u32 {
-        let job = self.job(head.turn.1);
+        let job = self.job(head.job_id());
         if self.state.lacks_memory_for_attempts(job) {
             return 0;
         }
-        let taken = self.taken.get(&head.turn.1).copied().unwrap_or_default();
+        let taken = self.taken.get(&head.job_id()).copied().unwrap_or_default();
         let queued = match head.grown {
             Some(ordinal) => u32::from(
-                job.startable() && !self.preempting.placed.contains(&(head.turn.1, ordinal)),
+                job.startable() && !self.preempting.placed.contains(&(head.job_id(), ordinal)),
             ),
             None => job.counts.pending - (taken.count - taken.grown),
         };
@@ -451,11 +451,11 @@ impl<'s> Planner<'s> {
     /// Grants up to `quota` tasks of the first job of a queue that fits somewhere.
     fn serve(&mut self, lane: &mut Lane<'s>, quota: u64) -> QueueOutcome {
         while let Some(head) = lane.pop() {
-            if self.steps == 0 || self.tasks == 0 {
+            if self.steps_left == 0 || self.tasks_left == 0 {
                 lane.push(head);
                 return QueueOutcome::OutOfBudget;
             }
-            self.steps = self.steps.saturating_sub(1);
+            self.steps_left = self.steps_left.saturating_sub(1);
             if head.bucket.requirements.nodes > 0 {
                 let turn = self.serve_gang(&head);
                 if turn != GangOutcome::Blocked {
@@ -513,17 +513,17 @@ impl<'s> Planner<'s> {
             let shape = head.bucket.requirements.shapes[alternative];
             let key = (&*head.bucket.queue, &*head.bucket.requirements, alternative);
             if !self.spreads.contains_key(&key) {
-                self.steps = self.steps.saturating_sub(self.workers.len());
+                self.steps_left = self.steps_left.saturating_sub(self.workers.len());
                 let placement = self.queue(head.bucket).placement;
                 let spread =
                     Spread::new(&self.workers, &head.bucket.requirements, &shape, placement);
                 self.spreads.insert(key, spread);
             }
             // Every plan makes progress, however small its budget.
-            let steps = self.steps.max(MIN_GRANTS);
+            let steps = self.steps_left.max(MIN_GRANTS);
             let most = (wanted - granted)
                 .min(self.allowance(head, &shape))
-                .min(self.tasks as u64)
+                .min(self.tasks_left as u64)
                 .min(steps as u64);
             if most == 0 {
                 continue;
@@ -544,14 +544,14 @@ impl<'s> Planner<'s> {
     }
 
     fn next_ordinal(&self, head: &Head) -> u32 {
-        self.taken.get(&head.turn.1).map_or(0, |taken| taken.next)
+        self.taken.get(&head.job_id()).map_or(0, |taken| taken.next)
     }
 
     /// A head's first queued task at or above `from`.
     fn queued_from(&self, head: &Head, from: u32) -> Option<u32> {
         head.grown.or_else(|| {
             Some(
-                self.job(head.turn.1)
+                self.job(head.job_id())
                     .tasks
                     .next(from, TaskPhase::Pending)?
                     .0,
@@ -567,8 +567,8 @@ impl<'s> Planner<'s> {
         alternative: usize,
         ahead: bool,
     ) -> u64 {
-        let id = head.turn.1;
-        let job = self.job(head.turn.1);
+        let id = head.job_id();
+        let job = self.job(head.job_id());
         let mut at = self.next_ordinal(head);
         let mut total = 0u32;
         for (worker, count) in shares {
@@ -608,12 +608,12 @@ impl<'s> Planner<'s> {
     /// Adds `total` granted tasks of a head to the plan's loads, licenses and budget.
     fn count_grants(&mut self, head: &Head<'s>, total: u32, alternative: usize, ahead: bool) {
         self.count_load(head, total, alternative, ahead);
-        self.tasks = self.tasks.saturating_sub(total as usize);
-        self.steps = self.steps.saturating_sub(total as usize);
+        self.tasks_left = self.tasks_left.saturating_sub(total as usize);
+        self.steps_left = self.steps_left.saturating_sub(total as usize);
     }
 
     fn count_load(&mut self, head: &Head<'s>, total: u32, alternative: usize, ahead: bool) {
-        let taken = self.taken.entry(head.turn.1).or_default();
+        let taken = self.taken.entry(head.job_id()).or_default();
         taken.count += total;
         taken.grown += if head.grown.is_some() { total } else { 0 };
         let (load, _) = self
@@ -625,7 +625,7 @@ impl<'s> Planner<'s> {
         self.preempting.placed.extend(
             head.grown
                 .filter(|_| total > 0)
-                .map(|ordinal| (head.turn.1, ordinal)),
+                .map(|ordinal| (head.job_id(), ordinal)),
         );
         if let Some(owner) = head.bucket.owner.as_deref() {
             let queue = self

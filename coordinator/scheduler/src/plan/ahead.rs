@@ -30,19 +30,19 @@ impl<'s> Planner<'s> {
         let mut open: Vec<usize> = (0..self.workers.len()).collect();
         for mut lane in self.lanes(&Cursor::default()).in_order() {
             while let Some(head) = lane.pop() {
-                if open.is_empty() || self.tasks == 0 || self.steps == 0 {
+                if open.is_empty() || self.tasks_left == 0 || self.steps_left == 0 {
                     return;
                 }
                 // A multi-node job protects its workers by a reservation.
                 if head.bucket.requirements.nodes > 0 {
                     continue;
                 }
-                self.steps = self.steps.saturating_sub(1 + open.len());
+                self.steps_left = self.steps_left.saturating_sub(1 + open.len());
                 let requirements = &head.bucket.requirements;
                 let alone = head.grown.is_some()
                     || requirements.shapes.len() > 1
                     || !requirements.licenses.is_empty();
-                if let Some(depth) = depth(self.job(head.turn.1)).filter(|_| !alone) {
+                if let Some(depth) = depth(self.job(head.job_id())).filter(|_| !alone) {
                     self.fill_ahead(&head, &open, depth);
                 }
                 if self.pending(&head) > 0
@@ -77,11 +77,11 @@ impl<'s> Planner<'s> {
     }
 
     fn fill_ahead(&mut self, head: &Head<'s>, open: &[usize], depth: f64) {
-        let id = head.turn.1;
+        let id = head.job_id();
         let requirements = &head.bucket.requirements;
         let capacity = u64::from(self.pending(head))
             .min(self.allowance(head, requirements.shape()))
-            .min(self.tasks as u64);
+            .min(self.tasks_left as u64);
         let mut hungry: Vec<(usize, usize)> = Vec::new();
         for worker in open {
             let one = &self.workers[*worker];

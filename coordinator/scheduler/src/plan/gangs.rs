@@ -103,7 +103,7 @@ impl<'s> Planner<'s> {
                 .sum();
             (
                 Reverse(preference_score),
-                self.workers[workers[0]].tenure != WorkerLifetime::Fixed,
+                self.workers[workers[0]].lifetime != WorkerLifetime::Fixed,
             )
         };
         let Some(workers) = placements.min_by_key(cost) else {
@@ -115,7 +115,7 @@ impl<'s> Planner<'s> {
 
     /// Proposes the grant of a job's nodes to the workers at these positions, by rank.
     pub(super) fn start_gang(&mut self, head: &Head<'s>, workers: &[usize]) {
-        let job_id = head.turn.1;
+        let job_id = head.job_id();
         self.release(job_id);
         for at in workers {
             let worker = &mut self.workers[*at];
@@ -163,12 +163,12 @@ impl<'s> Planner<'s> {
     /// The sites with a worker that suits a node, and those whose pool might start one.
     pub(super) fn sites(&mut self, requirements: &'s Requirements) -> Rc<[Site<'s>]> {
         let search = || {
-            self.steps = self.steps.saturating_sub(self.workers.len());
+            self.steps_left = self.steps_left.saturating_sub(self.workers.len());
             let mut sites: BTreeMap<(&'s str, &'s str), Vec<usize>> = BTreeMap::new();
             for (at, worker) in self.workers.iter().enumerate() {
-                let suits = worker.tenure != WorkerLifetime::Expected
+                let suits = worker.lifetime != WorkerLifetime::Expected
                     && requirements.shape_on(worker.descriptor).is_some();
-                if suits || worker.tenure == WorkerLifetime::Pooled {
+                if suits || worker.lifetime == WorkerLifetime::Pooled {
                     sites
                         .entry((worker.descriptor.pool.as_str(), worker.descriptor.zone()))
                         .or_default()
@@ -197,7 +197,7 @@ impl<'s> Planner<'s> {
 
     /// A worker for each node, if the site has enough with room now. Preferred workers come first, then the least busy.
     fn free_workers(&self, head: &Head<'s>, site: &Site<'s>) -> Option<Vec<usize>> {
-        let id = head.turn.1;
+        let id = head.job_id();
         let requirements = &*head.bucket.requirements;
         let nodes = requirements.nodes as usize;
         if site.workers.len() < nodes {

@@ -33,6 +33,13 @@ pub(super) struct Head<'s> {
     pub bucket: &'s Bucket,
 }
 
+impl Head<'_> {
+    pub fn job_id(&self) -> u64 {
+        let (_, job_id) = self.turn;
+        job_id
+    }
+}
+
 /// One queue, with the heads of its buckets.
 #[derive(Debug)]
 pub(super) struct Lane<'s> {
@@ -170,7 +177,7 @@ impl<'s> Planner<'s> {
             by_queue.entry(&bucket.queue).or_default().extend(head);
         };
         let closed =
-            |bucket: &Bucket| !self.open(bucket) || cursor.at.get(&bucket.queue) == Some(&None);
+            |bucket: &Bucket| !self.is_open(bucket) || cursor.at.get(&bucket.queue) == Some(&None);
         let from = |bucket: &Bucket| cursor.at.get(&bucket.queue).copied().flatten();
         for (bucket, line) in indexes.ready.iter().filter(|(bucket, _)| !closed(bucket)) {
             let first = from(bucket).map_or_else(|| line.get_min(), |at| line.get_next(at));

@@ -307,7 +307,7 @@ impl<'s> Survey<'s> {
                 .allowance_of(&contender, requirements.shape())
                 .0
                 >= u64::from(nodes);
-        if !is_allowed || !self.planner.open(&bucket) || self.claimants.contains(&id) {
+        if !is_allowed || !self.planner.is_open(&bucket) || self.claimants.contains(&id) {
             return;
         }
         let held = self.planner.reservation_of(id).cloned();
@@ -464,7 +464,7 @@ impl<'s> Survey<'s> {
         let mut heads = lines.filter_map(|(bucket, line)| Some((bucket, line.get_min()?.1)));
         let planner = &self.planner;
         heads.any(|(bucket, id)| {
-            planner.open(bucket)
+            planner.is_open(bucket)
                 && planner.remaining_capacity(bucket, bucket.requirements.shape()) > 0
                 && planner.outranks(&planner.contender(id, &bucket.requirements), job)
         })

@@ -74,12 +74,12 @@ impl<'s> Planner<'s> {
     /// The first queued task at or above `from`, and the holders of its inputs.
     fn holders_from(&mut self, head: &Head, from: u32) -> Option<(u32, Holders)> {
         let ordinal = self.queued_from(head, from)?;
-        let job = self.job(head.turn.1);
+        let job = self.job(head.job_id());
         Some((
             ordinal,
             self.locality
                 .as_deref_mut()?
-                .holders(head.turn.1, job.text.spec(), ordinal)?,
+                .holders(head.job_id(), job.text.spec(), ordinal)?,
         ))
     }
 }

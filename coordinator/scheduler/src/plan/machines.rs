@@ -215,7 +215,7 @@ impl<'s> Planner<'s> {
                 .flat_map(|(descriptor, machines)| repeat_n(descriptor, machines.len()))
                 .chain(more),
         );
-        planner.steps = BUDGET + planner.workers.len();
+        planner.steps_left = BUDGET + planner.workers.len();
         planner.take_up_reservations();
         planner.serve_new_machines();
         let purposes = booting
@@ -230,7 +230,10 @@ impl<'s> Planner<'s> {
     /// The grants of a filled plan, with those for the tasks that are being evicted, and its steps.
     fn into_grants(mut self) -> (Vec<GrantRun>, usize) {
         self.place_victims();
-        (self.grants, 2 * self.workers.len() + BUDGET - self.steps)
+        (
+            self.grants,
+            2 * self.workers.len() + BUDGET - self.steps_left,
+        )
     }
 
     /// Grants each task that is being evicted on the first worker with room, since it will soon be queued again.
@@ -244,11 +247,11 @@ impl<'s> Planner<'s> {
         for (job_id, ordinal) in state.victims() {
             let requirements = &*self.job(job_id).settings.requirements;
             if std::mem::replace(&mut last_job, job_id) != job_id {
-                if self.steps == 0 {
+                if self.steps_left == 0 {
                     break;
                 }
                 from = 0;
-                self.steps -= 1;
+                self.steps_left -= 1;
             }
             let fits = |(position, worker): (usize, &Worker)| {
                 let shape = requirements

@@ -150,8 +150,8 @@ impl<'s> Planner<'s> {
         let Some(search_from_ms) = search_from_ms else {
             return false;
         };
-        let id = head.turn.1;
-        let job = self.job(head.turn.1);
+        let id = head.job_id();
+        let job = self.job(head.job_id());
         let from_ms = search_from_ms.max(self.state.evicts_from(job).0);
         if from_ms > self.state.time_ms {
             self.wake_at(Some(from_ms));
@@ -241,12 +241,12 @@ impl<'s> Planner<'s> {
             {
                 break;
             }
-            let want = CapacityRequest {
+            let request = CapacityRequest {
                 shape: *shape,
                 grounds,
                 ancestors: &state.ancestors(claimant.spec),
             };
-            let found = self.search(claimant, &want, count as usize, all.is_empty());
+            let found = self.search(claimant, &request, count as usize, all.is_empty());
             let is_complete = found.workers.len() == count as usize;
             all.push(found);
             if !is_complete {
@@ -261,12 +261,12 @@ impl<'s> Planner<'s> {
     fn search(
         &mut self,
         claimant: &Claimant,
-        want: &CapacityRequest,
+        request: &CapacityRequest,
         count: usize,
         is_first: bool,
     ) -> FoundCapacity {
-        self.steps = self.steps.saturating_sub(self.workers.len());
-        let is_eligible = |at: &usize| self.is_eligible(&self.workers[*at], claimant, want);
+        self.steps_left = self.steps_left.saturating_sub(self.workers.len());
+        let is_eligible = |at: &usize| self.is_eligible(&self.workers[*at], claimant, request);
         let eligible: Vec<usize> = (0..self.workers.len()).filter(is_eligible).collect();
         let Self {
             state,
@@ -281,7 +281,7 @@ impl<'s> Planner<'s> {
             search.set_capacity(at, free, claimed);
         }
         if claimant.nodes <= 1 {
-            return search.for_tasks(want, &eligible, count);
+            return search.for_tasks(request, &eligible, count);
         }
         let mut zones: BTreeMap<_, Vec<usize>> = BTreeMap::new();
         for at in eligible {
@@ -290,15 +290,15 @@ impl<'s> Planner<'s> {
                 .or_default()
                 .push(at);
         }
-        search.for_nodes(want, &zones.into_values().collect::<Vec<_>>(), count)
+        search.for_nodes(request, &zones.into_values().collect::<Vec<_>>(), count)
     }
 
     /// Whether a claimant could run on a worker, and takes precedence over any job for which the worker is reserved.
-    fn is_eligible(&self, worker: &Worker, claimant: &Claimant, want: &CapacityRequest) -> bool {
+    fn is_eligible(&self, worker: &Worker, claimant: &Claimant, request: &CapacityRequest) -> bool {
         let is_open = |kept: &ReservedCapacity| {
             let standing = Precedence {
-                guaranteed: want.grounds.guaranteed,
-                tier: want.grounds.tier,
+                guaranteed: request.grounds.guaranteed,
+                tier: request.grounds.tier,
             };
             kept.admits(claimant.requirements)
                 || self.passes(
@@ -306,10 +306,11 @@ impl<'s> Planner<'s> {
                         standing,
                         ..self.contender(claimant.id, claimant.requirements)
                     },
-                    &kept.held,
+                    &kept.reservation,
                 )
         };
-        worker.could_hold(claimant.requirements, &want.shape) && worker.kept.iter().all(is_open)
+        worker.could_hold(claimant.requirements, &request.shape)
+            && worker.reserved.iter().all(is_open)
     }
 
     /// Keeps other tasks out of a claim's room.

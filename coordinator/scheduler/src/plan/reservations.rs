@@ -82,7 +82,7 @@ impl<'s> Planner<'s> {
     /// Loads the claims and the reservations whose jobs still wait.
     pub(super) fn take_up_reservations(&mut self) {
         let state = self.state;
-        let steps = self.steps;
+        let steps = self.steps_left;
         self.take_up_claims();
         let mut stored = state.reservations().into_owned();
         stored.sort_by_cached_key(|one| state.by_standing(one.job_id));
@@ -93,7 +93,7 @@ impl<'s> Planner<'s> {
         }
 
         // Every plan does this, so it must leave the budget for progress.
-        self.steps = steps;
+        self.steps_left = steps;
     }
 
     fn renew(&mut self, stored: &Reservation) -> Option<PlannedReservation<'s>> {
@@ -102,7 +102,7 @@ impl<'s> Planner<'s> {
         let restarts = job.gang().is_some() && job.awaits_nodes();
         let head = self
             .head_of(id, stored.grown)
-            .filter(|head| self.open(head.bucket) && self.pending(head) > 0);
+            .filter(|head| self.is_open(head.bucket) && self.pending(head) > 0);
         let holder = self.contender(
             id,
             if restarts {
@@ -180,7 +180,7 @@ impl<'s> Planner<'s> {
 
     /// Reserves room for a job that can't start, if its turn has come. Returns whether it now has an expected start.
     pub(super) fn reserve(&mut self, head: &Head<'s>) -> bool {
-        let holder = self.contender(head.turn.1, &head.bucket.requirements);
+        let holder = self.contender(head.job_id(), &head.bucket.requirements);
         if self.reservation_of(holder.job).is_some() {
             self.count_try(&holder);
         } else if let Some(held) = self.begin(holder, head.grown) {
@@ -319,12 +319,12 @@ impl<'s> Planner<'s> {
             .choice
             .workers
             .iter()
-            .flat_map(|(at, _)| &self.workers[*at].kept);
+            .flat_map(|(at, _)| &self.workers[*at].reserved);
         let is_later = |job: &u64| {
             new.choice.start.is_known() && self.state.stands_before(new.holder.job, *job)
         };
         for job in kept
-            .map(|kept| kept.held.holder.job)
+            .map(|kept| kept.reservation.holder.job)
             .filter(is_later)
             .collect::<Vec<_>>()
         {
@@ -338,8 +338,8 @@ impl<'s> Planner<'s> {
         self.wake_at(held.choice.start.review_ms);
         for &(at, shape) in &held.choice.workers {
             let is_new = self.is_new_machine(&self.workers[at], &held);
-            self.workers[at].kept.push(ReservedCapacity {
-                held: held.clone(),
+            self.workers[at].reserved.push(ReservedCapacity {
+                reservation: held.clone(),
                 shape,
                 is_new,
             });
@@ -349,8 +349,8 @@ impl<'s> Planner<'s> {
             .iter_mut()
             .filter(|worker| held.choice.keeps_places_of(&worker.descriptor.pool))
         {
-            worker.kept.push(ReservedCapacity {
-                held: held.clone(),
+            worker.reserved.push(ReservedCapacity {
+                reservation: held.clone(),
                 shape: worker.descriptor.capacity,
                 is_new: true,
             });
@@ -370,8 +370,8 @@ impl<'s> Planner<'s> {
         {
             for (at, _) in &held.choice.workers {
                 self.workers[*at]
-                    .kept
-                    .retain(|kept| kept.held.holder.job != job);
+                    .reserved
+                    .retain(|kept| kept.reservation.holder.job != job);
             }
         }
     }
@@ -379,7 +379,7 @@ impl<'s> Planner<'s> {
     /// Ends the reservation of a job that was granted tasks, unless its next task still waits for the reserved worker.
     pub(super) fn note_start(&mut self, head: &Head<'s>, shares: &[(usize, usize)]) {
         let Some(held) = self
-            .reservation_of(head.turn.1)
+            .reservation_of(head.job_id())
             .filter(|held| held.grown == head.grown)
         else {
             return;
@@ -390,7 +390,7 @@ impl<'s> Planner<'s> {
             .iter()
             .all(|(at, _)| shares.iter().any(|(granted, _)| granted == at));
         if is_used || self.pending(head) == 0 || self.stage(&held.holder) != Some(Stage::Workers) {
-            self.release(head.turn.1);
+            self.release(head.job_id());
         }
     }
 
@@ -408,10 +408,10 @@ impl<'s> Planner<'s> {
             // An earlier reservation on the same worker must be stored too, or it would lose its precedence.
             for (at, _) in &held.choice.workers {
                 let earlier = self.workers[*at]
-                    .kept
+                    .reserved
                     .iter()
-                    .take_while(|kept| !Rc::ptr_eq(&kept.held, held));
-                earlier.for_each(|kept| kept.held.contest());
+                    .take_while(|kept| !Rc::ptr_eq(&kept.reservation, held));
+                earlier.for_each(|kept| kept.reservation.contest());
             }
             let (pool, zone) = held.choice.site.clone().unwrap_or_default();
             let job_id = held.holder.job;

@@ -13,7 +13,7 @@ impl<'s> Planner<'s> {
         }
         let requirements = &*head.bucket.requirements;
         let shape = &head.bucket.requirements.shapes[alternative];
-        let job = self.job(head.turn.1);
+        let job = self.job(head.job_id());
         let mut granted = 0;
         while granted < most
             && let Some(ordinal) = self.queued_from(head, self.next_ordinal(head))

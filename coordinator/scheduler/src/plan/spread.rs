@@ -56,7 +56,7 @@ impl PartialOrd for Entry {
 
 /// Machines of pools are filled one after the other, and last: so no more of them are started or kept than are needed.
 fn share(worker: &Worker, placement: Placement) -> f64 {
-    if worker.tenure != WorkerLifetime::Fixed || placement == Placement::Pack {
+    if worker.lifetime != WorkerLifetime::Fixed || placement == Placement::Pack {
         -worker.share()
     } else {
         worker.share()
@@ -80,7 +80,7 @@ impl Spread {
         let mut capacities = Vec::new();
         for (position, worker) in fitting {
             let preference_score = requirements.preference_score(worker.descriptor);
-            if worker.tenure == WorkerLifetime::Pooled {
+            if worker.lifetime == WorkerLifetime::Pooled {
                 capacities.push(FreeCapacity::new(position, worker, shape, preference_score));
             } else {
                 entries.push(Entry {
@@ -231,7 +231,7 @@ impl Spread {
         let is_before = |top: &Entry| {
             top.preference_score > preference_score
                 || (top.preference_score == preference_score
-                    && workers[top.worker].tenure == WorkerLifetime::Fixed)
+                    && workers[top.worker].lifetime == WorkerLifetime::Fixed)
         };
         if self.heap.peek().is_some_and(is_before) {
             None

@@ -18,11 +18,11 @@ pub(super) struct Worker<'s> {
     pub ahead: usize,
     pub sated: bool,
     pub leases: usize,
-    pub tenure: WorkerLifetime,
+    pub lifetime: WorkerLifetime,
     /// The job of the worker's last grant in this plan; 0: none.
     pub granted: u64,
     /// The reservations on this worker, oldest first.
-    pub kept: Vec<ReservedCapacity<'s>>,
+    pub reserved: Vec<ReservedCapacity<'s>>,
 }
 
 /// Whether a worker comes and goes with the work. Tasks take the kinds in this order.
@@ -39,7 +39,7 @@ pub(super) enum WorkerLifetime {
 /// Capacity that is reserved on a worker.
 #[derive(Debug, Clone)]
 pub(super) struct ReservedCapacity<'s> {
-    pub held: Rc<PlannedReservation<'s>>,
+    pub reservation: Rc<PlannedReservation<'s>>,
     pub shape: Shape,
     /// The machine was or would be started for other work, which it takes even without a time limit.
     pub is_new: bool,
@@ -48,7 +48,7 @@ pub(super) struct ReservedCapacity<'s> {
 impl ReservedCapacity<'_> {
     /// Whether any job with these requirements may use the room for now.
     pub fn admits(&self, requirements: &Requirements) -> bool {
-        self.held.backfills(requirements) || (self.is_new && requirements.time_limit_ms == 0)
+        self.reservation.backfills(requirements) || (self.is_new && requirements.time_limit_ms == 0)
     }
 }
 
@@ -62,9 +62,9 @@ impl<'s> Worker<'s> {
             ahead: 0,
             sated: false,
             leases: 0,
-            tenure: WorkerLifetime::Fixed,
+            lifetime: WorkerLifetime::Fixed,
             granted: 0,
-            kept: Vec::new(),
+            reserved: Vec::new(),
         }
     }
 
@@ -101,13 +101,13 @@ impl<'s> Worker<'s> {
         passes: impl Fn(&PlannedReservation) -> bool,
     ) -> Option<&PlannedReservation<'s>> {
         let mut wanted = self
-            .kept
+            .reserved
             .iter()
-            .filter(|kept| !shape.fits(&self.free.less(&kept.shape)) && !passes(&kept.held));
+            .filter(|kept| !shape.fits(&self.free.less(&kept.shape)) && !passes(&kept.reservation));
         // All are contested, and so stored: `explain` must know the one behind the first too.
-        wanted.clone().for_each(|kept| kept.held.contest());
+        wanted.clone().for_each(|kept| kept.reservation.contest());
         wanted
             .find(|kept| !kept.admits(requirements))
-            .map(|kept| &*kept.held)
+            .map(|kept| &*kept.reservation)
     }
 }

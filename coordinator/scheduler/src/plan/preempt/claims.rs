@@ -65,7 +65,7 @@ impl<'s> Planner<'s> {
                 && sessions.all(|session| {
                     session.accepts() && requirements.shape_on(&session.descriptor).is_some()
                 })
-                && self.open(head.bucket)
+                && self.is_open(head.bucket)
                 && u64::from(self.pending(head))
                     .min(self.remaining_capacity(head.bucket, &first.shape))
                     >= nodes as u64
@@ -80,7 +80,7 @@ impl<'s> Planner<'s> {
             valid,
             claims.iter().map(free).collect::<Option<Vec<usize>>>(),
         ) {
-            (Some(head), Some(workers)) if self.tasks >= nodes => {
+            (Some(head), Some(workers)) if self.tasks_left >= nodes => {
                 self.grant_claim(&head, &workers, &first);
                 return true;
             }
@@ -112,7 +112,7 @@ impl<'s> Planner<'s> {
     /// Whether a job of a greater standing could start now in the room of these claims, and nowhere else.
     fn must_yield(&self, claimant: &Head<'s>, claims: &[Held]) -> bool {
         let state = self.state;
-        let holder = self.contender(claimant.turn.1, &claimant.bucket.requirements);
+        let holder = self.contender(claimant.job_id(), &claimant.bucket.requirements);
         let claimed = || {
             claims
                 .iter()
@@ -157,7 +157,7 @@ impl<'s> Planner<'s> {
                     !self.is_served_before(bucket, other)
                 };
                 is_earlier
-                    && self.open(other)
+                    && self.is_open(other)
                     && self.contender(0, &other.requirements).standing <= holder.standing
                     && claimed()
                         .any(|worker| other.requirements.shape_on(worker.descriptor).is_some())
@@ -174,7 +174,7 @@ impl<'s> Planner<'s> {
             claimed().any(|worker| fits(worker, worker.free))
                 && standing() > holder.standing
                 && self.is_served_before(bucket, claimant.bucket)
-                && self.open(bucket)
+                && self.is_open(bucket)
                 && line.iter().any(|turn| {
                     self.pending(&Head {
                         turn,

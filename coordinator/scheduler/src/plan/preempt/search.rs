@@ -21,7 +21,7 @@ pub(super) struct Search<'s> {
     candidates: Vec<Candidate<'s>>,
     /// For each worker, its candidates in that order.
     by_worker: Vec<Vec<usize>>,
-    books: SearchState<'s>,
+    selection: VictimSelection<'s>,
     now_ms: u64,
     /// The number of leases that were looked at.
     pub leases: u64,
@@ -47,7 +47,7 @@ struct EvictionCost {
 
 /// The state that a choice of victims changes. A trial works on a copy.
 #[derive(Debug, Clone)]
-struct SearchState<'s> {
+struct VictimSelection<'s> {
     capacities: Vec<WorkerCapacity>,
     taken: BTreeSet<usize>,
     staying: RemainingLoad<'s>,
@@ -161,7 +161,7 @@ impl<'s> Search<'s> {
                 .iter()
                 .for_each(|worker| by_worker[*worker].push(position));
         }
-        let books = SearchState {
+        let selection = VictimSelection {
             capacities,
             taken: BTreeSet::new(),
             staying: RemainingLoad::of(state),
@@ -169,7 +169,7 @@ impl<'s> Search<'s> {
         Self {
             candidates,
             by_worker,
-            books,
+            selection,
             now_ms: state.time_ms,
             leases,
         }
@@ -177,23 +177,23 @@ impl<'s> Search<'s> {
 
     /// Sets the capacity that is free on a worker by now, claimed or not, and the room that is claimed there.
     pub fn set_capacity(&mut self, worker: usize, free: Shape, claimed: Shape) {
-        let capacity = &mut self.books.capacities[worker];
+        let capacity = &mut self.selection.capacities[worker];
         (capacity.free, capacity.claimed) = (free, claimed);
     }
 
     /// Makes room for up to `most` tasks on the `eligible` workers.
     pub fn for_tasks(
         &mut self,
-        want: &CapacityRequest,
+        request: &CapacityRequest,
         eligible: &[usize],
         most: usize,
     ) -> FoundCapacity {
-        let mut books = self.books.clone();
-        let mut offers = self.offers(&mut books, want, eligible);
+        let mut selection = self.selection.clone();
+        let mut offers = self.offers(&mut selection, request, eligible);
         let mut found = FoundCapacity::default();
         let mut victims = Vec::new();
         while found.workers.len() < most
-            && let Some(offer) = self.best(&mut books, want, &mut offers)
+            && let Some(offer) = self.best(&mut selection, request, &mut offers)
         {
             found.later_ms = offer
                 .harm
@@ -202,23 +202,23 @@ impl<'s> Search<'s> {
             if found.later_ms.is_some() {
                 break;
             }
-            let changed = self.accept(&mut books, want, &offer);
+            let changed = self.accept(&mut selection, request, &offer);
             let changed: Vec<usize> = changed
                 .into_iter()
                 .filter(|at| eligible.binary_search(at).is_ok())
                 .collect();
-            offers.extend(self.offers(&mut books, want, &changed));
+            offers.extend(self.offers(&mut selection, request, &changed));
             found.workers.push(offer.worker);
             victims.extend(offer.victims);
         }
-        self.put_back(&mut books, &found.workers, &mut victims);
-        self.commit(books, &victims, found)
+        self.put_back(&mut selection, &found.workers, &mut victims);
+        self.commit(selection, &victims, found)
     }
 
     /// Makes room for `nodes` tasks on as many workers of one of the `groups`, or for none.
     pub fn for_nodes(
         &mut self,
-        want: &CapacityRequest,
+        request: &CapacityRequest,
         groups: &[Vec<usize>],
         nodes: usize,
     ) -> FoundCapacity {
@@ -226,29 +226,29 @@ impl<'s> Search<'s> {
             .iter()
             .filter(|group| group.len() >= nodes)
             .filter_map(|group| {
-                let mut books = self.books.clone();
-                let mut offers = self.offers(&mut books, want, group);
+                let mut selection = self.selection.clone();
+                let mut offers = self.offers(&mut selection, request, group);
                 let mut unused = BTreeSet::from_iter(group.clone());
                 let mut workers = Vec::new();
                 let mut victims = Vec::new();
                 while workers.len() < nodes {
-                    let offer = self.best(&mut books, want, &mut offers)?;
+                    let offer = self.best(&mut selection, request, &mut offers)?;
                     if unused.remove(&offer.worker) {
-                        let changed = self.accept(&mut books, want, &offer);
+                        let changed = self.accept(&mut selection, request, &offer);
                         let changed: Vec<usize> = changed
                             .into_iter()
                             .filter(|at| unused.contains(at))
                             .collect();
-                        offers.extend(self.offers(&mut books, want, &changed));
+                        offers.extend(self.offers(&mut selection, request, &changed));
                         workers.push(offer.worker);
                         victims.extend(offer.victims);
                     }
                 }
-                self.put_back(&mut books, &workers, &mut victims);
+                self.put_back(&mut selection, &workers, &mut victims);
                 Some((
                     self.harm(&victims),
                     self.attempts(&victims),
-                    books,
+                    selection,
                     workers,
                     victims,
                 ))
@@ -259,8 +259,8 @@ impl<'s> Search<'s> {
                 later_ms: Some(harm.ready_ms),
                 ..FoundCapacity::default()
             },
-            Some((.., books, workers, victims)) => self.commit(
-                books,
+            Some((.., selection, workers, victims)) => self.commit(
+                selection,
                 &victims,
                 FoundCapacity {
                     workers,
@@ -272,11 +272,11 @@ impl<'s> Search<'s> {
 
     fn commit(
         &mut self,
-        books: SearchState<'s>,
+        selection: VictimSelection<'s>,
         victims: &[usize],
         found: FoundCapacity,
     ) -> FoundCapacity {
-        self.books = books;
+        self.selection = selection;
         let keys = victims
             .iter()
             .map(|at| self.candidates[*at].victim.key)
@@ -290,13 +290,13 @@ impl<'s> Search<'s> {
 
     fn offers(
         &self,
-        books: &mut SearchState<'s>,
-        want: &CapacityRequest,
+        selection: &mut VictimSelection<'s>,
+        request: &CapacityRequest,
         workers: &[usize],
     ) -> BinaryHeap<Reverse<Offer>> {
         workers
             .iter()
-            .filter_map(|worker| self.offer(books, want, *worker))
+            .filter_map(|worker| self.offer(selection, request, *worker))
             .map(Reverse)
             .collect()
     }
@@ -304,30 +304,30 @@ impl<'s> Search<'s> {
     /// Takes out the best offer. An offer may be stale, since victims elsewhere used up what a guarantee can spare.
     fn best(
         &self,
-        books: &mut SearchState<'s>,
-        want: &CapacityRequest,
+        selection: &mut VictimSelection<'s>,
+        request: &CapacityRequest,
         offers: &mut BinaryHeap<Reverse<Offer>>,
     ) -> Option<Offer> {
         loop {
             let Reverse(known) = offers.pop()?;
-            match self.offer(books, want, known.worker) {
+            match self.offer(selection, request, known.worker) {
                 Some(current) if current <= known => return Some(current),
                 current => offers.extend(current.map(Reverse)),
             }
         }
     }
 
-    /// The cheapest way to make room for one more task on a worker. It leaves the books as they were.
+    /// The cheapest way to make room for one more task on a worker. It leaves the selection as it was.
     fn offer(
         &self,
-        books: &mut SearchState<'s>,
-        want: &CapacityRequest,
+        selection: &mut VictimSelection<'s>,
+        request: &CapacityRequest,
         worker: usize,
     ) -> Option<Offer> {
-        books.capacities[worker].claimed.add(&want.shape);
+        selection.capacities[worker].claimed.add(&request.shape);
         let mut victims = Vec::new();
         for &at in &self.by_worker[worker] {
-            let capacity = &books.capacities[worker];
+            let capacity = &selection.capacities[worker];
             let victim = &self.candidates[at].victim;
             if capacity.claimed.fits(&capacity.total()) {
                 break;
@@ -336,22 +336,24 @@ impl<'s> Search<'s> {
                 .claimed
                 .lacking(&capacity.total())
                 .any(|resource| victim.shape().amount(resource) > 0)
-                && want
+                && request
                     .grounds
                     .hold_against(&victim.job.settings.queue, victim.queue)
-                && !victim.is_among(want.ancestors);
-            if usable && self.take(books, at) {
+                && !victim.is_among(request.ancestors);
+            if usable && self.take(selection, at) {
                 victims.push(at);
             }
         }
-        let fits = books.capacities[worker]
+        let fits = selection.capacities[worker]
             .claimed
-            .fits(&books.capacities[worker].total());
+            .fits(&selection.capacities[worker].total());
         if fits {
-            self.put_back(books, &[worker], &mut victims);
+            self.put_back(selection, &[worker], &mut victims);
         }
-        victims.iter().for_each(|at| self.spare(books, *at));
-        books.capacities[worker].claimed.subtract(&want.shape);
+        victims.iter().for_each(|at| self.spare(selection, *at));
+        selection.capacities[worker]
+            .claimed
+            .subtract(&request.shape);
         fits.then(|| Offer {
             harm: self.harm(&victims),
             attempts: self.attempts(&victims),
@@ -360,17 +362,22 @@ impl<'s> Search<'s> {
         })
     }
 
-    /// Enters a current offer in the books; returns the workers whose room has changed.
+    /// Enters a current offer in the selection; returns the workers whose room has changed.
     fn accept(
         &self,
-        books: &mut SearchState<'s>,
-        want: &CapacityRequest,
+        selection: &mut VictimSelection<'s>,
+        request: &CapacityRequest,
         offer: &Offer,
     ) -> BTreeSet<usize> {
-        books.capacities[offer.worker].claimed.add(&want.shape);
+        selection.capacities[offer.worker]
+            .claimed
+            .add(&request.shape);
         let mut changed = BTreeSet::from([offer.worker]);
         for at in &offer.victims {
-            assert!(self.take(books, *at), "the offer was made from these books");
+            assert!(
+                self.take(selection, *at),
+                "the offer was made from this selection"
+            );
             changed.extend(&self.candidates[*at].workers);
         }
         changed
@@ -378,7 +385,12 @@ impl<'s> Search<'s> {
 
     /// Spares every victim without which the claims on `workers` still fit, the most valuable first. The others are left
     /// in that order.
-    fn put_back(&self, books: &mut SearchState<'s>, workers: &[usize], victims: &mut Vec<usize>) {
+    fn put_back(
+        &self,
+        selection: &mut VictimSelection<'s>,
+        workers: &[usize],
+        victims: &mut Vec<usize>,
+    ) {
         victims.sort_unstable_by_key(|at| Reverse(*at));
         victims.retain(|at| {
             let Candidate {
@@ -390,42 +402,44 @@ impl<'s> Search<'s> {
                 .iter()
                 .filter(|worker| workers.contains(worker))
                 .any(|worker| {
-                    let capacity = &books.capacities[*worker];
+                    let capacity = &selection.capacities[*worker];
                     !capacity
                         .claimed
                         .fits(&capacity.total().less(&victim.shape()))
                 });
             if !needed {
-                self.spare(books, *at);
+                self.spare(selection, *at);
             }
             needed
         });
     }
 
-    /// Evicts a candidate in the books, unless it is taken already or its queue's guarantee forbids it.
-    fn take(&self, books: &mut SearchState<'s>, at: usize) -> bool {
+    /// Evicts a candidate in the selection, unless it is taken already or its queue's guarantee forbids it.
+    fn take(&self, selection: &mut VictimSelection<'s>, at: usize) -> bool {
         let Candidate {
             victim, workers, ..
         } = &self.candidates[at];
-        if books.taken.contains(&at) || !books.staying.remove(victim) {
+        if selection.taken.contains(&at) || !selection.staying.remove(victim) {
             return false;
         }
         workers
             .iter()
-            .for_each(|worker| books.capacities[*worker].leaving.add(&victim.shape()));
-        books.taken.insert(at)
+            .for_each(|worker| selection.capacities[*worker].leaving.add(&victim.shape()));
+        selection.taken.insert(at)
     }
 
     /// Undoes [`Self::take`].
-    fn spare(&self, books: &mut SearchState<'s>, at: usize) {
+    fn spare(&self, selection: &mut VictimSelection<'s>, at: usize) {
         let Candidate {
             victim, workers, ..
         } = &self.candidates[at];
-        workers
-            .iter()
-            .for_each(|worker| books.capacities[*worker].leaving.subtract(&victim.shape()));
-        books.staying.put_back(victim);
-        books.taken.remove(&at);
+        workers.iter().for_each(|worker| {
+            selection.capacities[*worker]
+                .leaving
+                .subtract(&victim.shape())
+        });
+        selection.staying.put_back(victim);
+        selection.taken.remove(&at);
     }
 
     fn harm(&self, victims: &[usize]) -> Option<EvictionCost> {

@@ -22,7 +22,7 @@ impl<'s> Planner<'s> {
     pub(in crate::plan) fn serve_new_machines(&mut self) {
         let state = self.state;
         let is_new = |worker: &Worker| {
-            let is_empty = worker.tenure == WorkerLifetime::Pooled && worker.leases == 0;
+            let is_empty = worker.lifetime == WorkerLifetime::Pooled && worker.leases == 0;
             is_empty && {
                 let health = &state.sessions[&worker.session].health;
                 health.succeeded_ms.is_none() && health.failing_since_ms == 0
@@ -58,7 +58,7 @@ impl<'s> Planner<'s> {
                 }
             }
             self.walk(|planner, head, offered| {
-                let Some(open) = workers.get_mut(&needs(planner.job(head.turn.1))) else {
+                let Some(open) = workers.get_mut(&needs(planner.job(head.job_id()))) else {
                     return 0;
                 };
                 let mut granted = 0;
@@ -68,7 +68,7 @@ impl<'s> Planner<'s> {
                         break;
                     }
                 }
-                let shapes = needs(planner.job(head.turn.1)).0;
+                let shapes = needs(planner.job(head.job_id())).0;
                 while open
                     .pop_if(|at| {
                         !shapes
@@ -94,9 +94,11 @@ impl<'s> Planner<'s> {
         let Some(alternative) = requirements.shapes.iter().position(fits) else {
             return 0;
         };
-        let job = self.contender(head.turn.1, requirements);
+        let job = self.contender(head.job_id(), requirements);
         let shape = &requirements.shapes[alternative];
-        let most = most.min(self.allowance(head, shape)).min(self.tasks as u64) as usize;
+        let most = most
+            .min(self.allowance(head, shape))
+            .min(self.tasks_left as u64) as usize;
         let mut count = 0;
         while count < most && self.has_capacity(&job, &self.workers[position], shape) {
             let worker = &mut self.workers[position];

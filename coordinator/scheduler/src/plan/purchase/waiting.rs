@@ -163,10 +163,10 @@ impl Kind<'_> {
 
 impl<'s> Survey<'s, '_> {
     fn take(&mut self, planner: &mut Planner<'s>, head: &Head<'s>, offered: u64) -> u64 {
-        let id = head.turn.1;
+        let id = head.job_id();
         let requirements = &*head.bucket.requirements;
         // A plan that has run out of steps may have left room unused.
-        let is_cut_short = planner.steps == 0 || planner.tasks == 0;
+        let is_cut_short = planner.steps_left == 0 || planner.tasks_left == 0;
         let Some(position) = self.kind_of(planner, id, requirements) else {
             return 0;
         };

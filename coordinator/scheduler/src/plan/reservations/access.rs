@@ -97,10 +97,12 @@ impl State {
                     .map(barrier)
             });
             let binding = worker
-                .kept
+                .reserved
                 .iter()
-                .filter(|kept| !planner.passes(&job, &kept.held));
-            let backfill_ms = binding.map(|kept| barrier(&kept.held).backfill_ms).min()?;
+                .filter(|kept| !planner.passes(&job, &kept.reservation));
+            let backfill_ms = binding
+                .map(|kept| barrier(&kept.reservation).backfill_ms)
+                .min()?;
             Some((
                 worker.session,
                 Barrier {
@@ -217,7 +219,7 @@ impl<'s> Planner<'s> {
         only_own: bool,
     ) -> Option<(usize, usize)> {
         self.reserving.held.first()?;
-        let job = self.contender(head.turn.1, &head.bucket.requirements);
+        let job = self.contender(head.job_id(), &head.bucket.requirements);
         let open = |held: &&std::rc::Rc<PlannedReservation>| {
             if only_own {
                 held.holder.job == job.job
@@ -266,7 +268,7 @@ impl<'s> Planner<'s> {
     ) -> u64 {
         let mut granted = 0;
         while granted < most
-            && self.tasks > 0
+            && self.tasks_left > 0
             && let Some((at, alternative)) = self.reserved_capacity(head, only_own)
         {
             let worker = &mut self.workers[at];
@@ -321,7 +323,7 @@ impl<'s> Planner<'s> {
         for (id, grown, is_holder) in holders.chain(children).collect::<Vec<_>>() {
             let Some(head) = self
                 .head_of(id, grown)
-                .filter(|head| self.open(head.bucket) && self.tasks > 0)
+                .filter(|head| self.is_open(head.bucket) && self.tasks_left > 0)
             else {
                 continue;
             };

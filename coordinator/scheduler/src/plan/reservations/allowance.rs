@@ -146,7 +146,7 @@ impl<'s> Planner<'s> {
             }
             _ => {
                 self.allowance_of(
-                    &self.contender(head.turn.1, &head.bucket.requirements),
+                    &self.contender(head.job_id(), &head.bucket.requirements),
                     shape,
                 )
                 .0
@@ -213,8 +213,8 @@ impl<'s> Planner<'s> {
 
     /// Whether other queued tasks could take what a job waits for.
     pub(super) fn shares_limit(&mut self, job: &Contender, stage: Stage) -> bool {
-        self.steps = self
-            .steps
+        self.steps_left = self
+            .steps_left
             .saturating_sub(self.state.indexes.ready.len() / 16);
         self.state.indexes.ready.keys().any(|bucket| {
             let owner = bucket.owner.as_deref().unwrap_or_default();

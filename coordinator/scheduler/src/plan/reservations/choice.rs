@@ -89,9 +89,9 @@ impl<'s> Planner<'s> {
         let state = self.state;
         let requirements = holder.requirements;
         if requirements.nodes == 0 {
-            self.steps = self.steps.saturating_sub(self.workers.len());
+            self.steps_left = self.steps_left.saturating_sub(self.workers.len());
             let suits = |worker: &Worker| {
-                worker.tenure != WorkerLifetime::Expected
+                worker.lifetime != WorkerLifetime::Expected
                     && requirements.shape_on(worker.descriptor).is_some()
             };
             let workers: Vec<usize> = (0..self.workers.len())

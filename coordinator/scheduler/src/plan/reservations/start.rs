@@ -174,10 +174,9 @@ impl<'s> Planner<'s> {
         worker: &Worker,
         shape: &Shape,
     ) -> Start {
-        let mut others = worker
-            .kept
-            .iter()
-            .filter(|kept| !kept.admits(holder.requirements) && !self.passes(holder, &kept.held));
+        let mut others = worker.reserved.iter().filter(|kept| {
+            !kept.admits(holder.requirements) && !self.passes(holder, &kept.reservation)
+        });
         if others.any(|kept| !shape.fits(&worker.free.less(&kept.shape))) {
             return Start::UNKNOWN;
         }
