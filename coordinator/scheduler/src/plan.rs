@@ -8,15 +8,18 @@
 
 mod ahead;
 mod gangs;
+mod grants;
 mod lanes;
 mod launches;
 mod locality;
 mod machines;
 mod packing;
 mod preempt;
+mod publications;
 mod purchase;
 mod reservations;
 mod retries;
+mod serve;
 mod spread;
 mod worker;
 
@@ -25,12 +28,8 @@ use std::{
     sync::Arc,
 };
 
-use proto::{
-    internal::{
-        GrantGang, GrantRun, OpenSession, OrdinalRange, Preempt, assign_publications::Assignment,
-        command::Command,
-    },
-    v1::AttemptKey,
+use proto::internal::{
+    GrantGang, GrantRun, OpenSession, Preempt, assign_publications::Assignment, command::Command,
 };
 
 pub(crate) use self::lanes::rank_of;
@@ -41,8 +40,8 @@ pub(crate) use self::preempt::{Claimant, Forecast};
 pub use self::purchase::{Purchase, Supply};
 pub(crate) use self::reservations::{Barrier, Barriers};
 use self::{
-    gangs::{GangOutcome, Gangs},
-    lanes::{Head, Lane},
+    gangs::Gangs,
+    grants::JobGrants,
     preempt::Preempting,
     reservations::Reserving,
     spread::Spread,
@@ -50,7 +49,7 @@ use self::{
 };
 use crate::{
     State,
-    job::{Job, TaskPhase},
+    job::Job,
     limits,
     resources::{requirements::Requirements, session::WorkerDescriptor, shape::Shape},
     sharing::{
@@ -198,9 +197,6 @@ fn run<'s>(
     }
 }
 
-/// Tasks that a plan may grant though looking at the workers has used up its budget.
-const MIN_GRANTS: usize = 64;
-
 struct Planner<'s> {
     state: &'s State,
     /// The workers, in the order of their sessions.
@@ -225,17 +221,6 @@ struct Planner<'s> {
     steps_left: usize,
     tasks_left: usize,
     grants: Vec<GrantRun>,
-}
-
-/// A plan's grants for one job.
-#[derive(Debug, Clone, Copy, Default)]
-struct JobGrants {
-    /// Tasks in all.
-    count: u32,
-    /// The granted tasks whose memory request had grown.
-    grown: u32,
-    /// The ordinal from which to look for the job's next queued task.
-    next: u32,
 }
 
 impl<'s> Planner<'s> {
@@ -337,64 +322,6 @@ impl<'s> Planner<'s> {
         }
     }
 
-    /// Assigns publications whose session ended to the `heard` sessions, round-robin. Publications need no capacity; a
-    /// draining worker gets them only if there is no other worker.
-    fn publications(&self, heard: &BTreeSet<u64>) -> Vec<Assignment> {
-        let mut turns = BTreeMap::new();
-        let assign = |(job_id, ordinal): &(u64, u32)| {
-            let job = self.state.jobs.get(*job_id)?;
-            let attempt = AttemptKey {
-                job_id: *job_id,
-                ordinal: *ordinal,
-                attempt: job.records.get(ordinal)?.attempt,
-            };
-            let needs = (
-                &*job.settings.queue,
-                self.state.needs_results_label(*job_id),
-            );
-            let sessions = turns
-                .entry(needs)
-                .or_insert_with(|| self.publishers(needs, heard).into_iter().cycle());
-            Some(Assignment {
-                attempt: Some(attempt),
-                session: sessions.next()?,
-            })
-        };
-        self.state
-            .indexes
-            .orphans
-            .iter()
-            .filter_map(assign)
-            .take(limits::GRANTS_IN_AN_ENTRY)
-            .collect()
-    }
-
-    /// The sessions that may publish for a queue. A publisher decides whether the task has succeeded, and acts for its owner.
-    fn publishers(&self, (queue, needs_label): (&str, bool), heard: &BTreeSet<u64>) -> Vec<u64> {
-        // An older worker would fail a publication to the grid's place for results.
-        let serves = |id: &u64| {
-            self.state.sessions.get(id).is_some_and(|session| {
-                session.descriptor.serves(queue)
-                    && (!needs_label
-                        || session
-                            .descriptor
-                            .labels
-                            .contains_key(proto::results::LABEL))
-            })
-        };
-        let ready: Vec<u64> = self
-            .workers
-            .iter()
-            .map(|worker| worker.session)
-            .filter(serves)
-            .collect();
-        if ready.is_empty() {
-            heard.iter().copied().filter(serves).collect()
-        } else {
-            ready
-        }
-    }
-
     fn job(&self, id: u64) -> &'s Job {
         self.state
             .jobs
@@ -413,244 +340,4 @@ impl<'s> Planner<'s> {
             .get(&bucket.queue)
             .expect("a bucket's queue exists")
     }
-
-    /// Tasks of a head that this plan may still grant.
-    fn pending(&self, head: &Head) -> u32 {
-        let job = self.job(head.job_id());
-        if self.state.lacks_memory_for_attempts(job) {
-            return 0;
-        }
-        let taken = self.taken.get(&head.job_id()).copied().unwrap_or_default();
-        let queued = match head.grown {
-            Some(ordinal) => u32::from(
-                job.startable() && !self.preempting.placed.contains(&(head.job_id(), ordinal)),
-            ),
-            None => job.counts.pending - (taken.count - taken.grown),
-        };
-        queued.min(job.remaining_capacity().saturating_sub(taken.count))
-    }
-
-    /// Grants capacity, queue by queue in turn. `None` when everything was looked at.
-    fn fill(&mut self, cursor: &Cursor) -> Option<Cursor> {
-        self.serve_new_machines();
-        let mut lanes = self.lanes(cursor);
-        while let Some((mut lane, quota)) = lanes.first(self) {
-            match self.serve(&mut lane, quota) {
-                QueueOutcome::Some => lanes.put_back(lane, self),
-                QueueOutcome::Nothing => lanes.close(lane),
-                QueueOutcome::OutOfBudget => {
-                    lanes.put_back(lane, self);
-                    return Some(lanes.cursor());
-                }
-            }
-        }
-        self.serve_entitled();
-        None
-    }
-
-    /// Grants up to `quota` tasks of the first job of a queue that fits somewhere.
-    fn serve(&mut self, lane: &mut Lane<'s>, quota: u64) -> QueueOutcome {
-        while let Some(head) = lane.pop() {
-            if self.steps_left == 0 || self.tasks_left == 0 {
-                lane.push(head);
-                return QueueOutcome::OutOfBudget;
-            }
-            self.steps_left = self.steps_left.saturating_sub(1);
-            if head.bucket.requirements.nodes > 0 {
-                let turn = self.serve_gang(&head);
-                if turn != GangOutcome::Blocked {
-                    lane.push_next(self.state, &head);
-                }
-                if turn == GangOutcome::Started {
-                    return QueueOutcome::Some;
-                }
-                continue;
-            }
-            let wanted = u64::from(self.pending(&head)).min(quota);
-            let granted = self.place(&head, wanted);
-            let spread = |at: usize| {
-                self.spreads
-                    .get(&(&*head.bucket.queue, &*head.bucket.requirements, at))
-            };
-            let full = (0..head.bucket.requirements.shapes.len())
-                .all(|at| spread(at).is_some_and(Spread::is_empty))
-                && self.reserved_capacity(&head, false).is_none();
-            // Once all its tasks have claims, the next job of the bucket may claim room too.
-            let has_claims = full && self.preempt(&head);
-            let closed = head
-                .bucket
-                .requirements
-                .shapes
-                .iter()
-                .all(|shape| self.allowance(&head, shape) == 0);
-            if has_claims {
-                lane.push_next(self.state, &head);
-            } else if (full || closed) && self.pending(&head) > 0 {
-                if granted < wanted {
-                    self.reserve(&head);
-                } else if !closed {
-                    self.reserving.passed.push(&head.bucket.requirements);
-                }
-            }
-            if !full && !closed {
-                if head.grown.is_none() && self.pending(&head) > 0 && granted > 0 {
-                    lane.push(head);
-                } else {
-                    lane.push_next(self.state, &head);
-                }
-            }
-            if granted > 0 {
-                return QueueOutcome::Some;
-            }
-        }
-        QueueOutcome::Nothing
-    }
-
-    /// Places up to `wanted` tasks of a head on workers; returns the number placed.
-    fn place(&mut self, head: &Head<'s>, wanted: u64) -> u64 {
-        let mut granted = self.use_reserved_capacity(head, wanted, true);
-        for alternative in 0..head.bucket.requirements.shapes.len() {
-            let shape = head.bucket.requirements.shapes[alternative];
-            let key = (&*head.bucket.queue, &*head.bucket.requirements, alternative);
-            if !self.spreads.contains_key(&key) {
-                self.steps_left = self.steps_left.saturating_sub(self.workers.len());
-                let placement = self.queue(head.bucket).placement;
-                let spread =
-                    Spread::new(&self.workers, &head.bucket.requirements, &shape, placement);
-                self.spreads.insert(key, spread);
-            }
-            // Every plan makes progress, however small its budget.
-            let steps = self.steps_left.max(MIN_GRANTS);
-            let most = (wanted - granted)
-                .min(self.allowance(head, &shape))
-                .min(self.tasks_left as u64)
-                .min(steps as u64);
-            if most == 0 {
-                continue;
-            }
-            let mut placed = self.place_retries(head, alternative, most);
-            placed += self.place_near(head, alternative, most - placed);
-            let spread = self.spreads.get_mut(&key).expect("it was made");
-            let shares = spread.take(
-                &mut self.workers,
-                &head.bucket.requirements,
-                &shape,
-                (most - placed) as usize,
-                &[],
-            );
-            granted += placed + self.hand_out(head, &shares, alternative, false);
-        }
-        granted + self.use_reserved_capacity(head, wanted - granted, false)
-    }
-
-    fn next_ordinal(&self, head: &Head) -> u32 {
-        self.taken.get(&head.job_id()).map_or(0, |taken| taken.next)
-    }
-
-    /// A head's first queued task at or above `from`.
-    fn queued_from(&self, head: &Head, from: u32) -> Option<u32> {
-        head.grown.or_else(|| {
-            Some(
-                self.job(head.job_id())
-                    .tasks
-                    .next(from, TaskPhase::Pending)?
-                    .0,
-            )
-        })
-    }
-
-    /// Proposes grants of a job's lowest queued tasks for `shares` of (worker's position, count); returns their number.
-    fn hand_out(
-        &mut self,
-        head: &Head<'s>,
-        shares: &[(usize, usize)],
-        alternative: usize,
-        ahead: bool,
-    ) -> u64 {
-        let id = head.job_id();
-        let job = self.job(head.job_id());
-        let mut at = self.next_ordinal(head);
-        let mut total = 0u32;
-        for (worker, count) in shares {
-            let mut left = *count as u32;
-            while left > 0 {
-                let run = match head.grown {
-                    Some(ordinal) => Some((ordinal, 1)),
-                    None => job.tasks.next(at, TaskPhase::Pending),
-                };
-                let Some((first, run)) = run else { break };
-                let count = run.min(left);
-                self.workers[*worker].granted = id;
-                let session = self.workers[*worker].session;
-                let tasks = Some(OrdinalRange::run(first, count));
-                self.grants.push(GrantRun {
-                    session,
-                    job_id: id,
-                    tasks,
-                    ahead,
-                    alternative: alternative as u32,
-                });
-                if head.grown.is_none() {
-                    at = first + count;
-                }
-                left -= count;
-                total += count;
-            }
-        }
-        if total > 0 {
-            self.count_grants(head, total, alternative, ahead);
-            self.taken.entry(id).or_default().next = at;
-            self.note_start(head, shares);
-        }
-        u64::from(total)
-    }
-
-    /// Adds `total` granted tasks of a head to the plan's loads, licenses and budget.
-    fn count_grants(&mut self, head: &Head<'s>, total: u32, alternative: usize, ahead: bool) {
-        self.count_load(head, total, alternative, ahead);
-        self.tasks_left = self.tasks_left.saturating_sub(total as usize);
-        self.steps_left = self.steps_left.saturating_sub(total as usize);
-    }
-
-    fn count_load(&mut self, head: &Head<'s>, total: u32, alternative: usize, ahead: bool) {
-        let taken = self.taken.entry(head.job_id()).or_default();
-        taken.count += total;
-        taken.grown += if head.grown.is_some() { total } else { 0 };
-        let (load, _) = self
-            .loads
-            .get_mut(&*head.bucket.queue)
-            .expect("every queue has a load");
-        let shape = &head.bucket.requirements.shapes[alternative];
-        (0..total).for_each(|_| load.lease(shape, ahead));
-        self.preempting.placed.extend(
-            head.grown
-                .filter(|_| total > 0)
-                .map(|ordinal| (head.job_id(), ordinal)),
-        );
-        if let Some(owner) = head.bucket.owner.as_deref() {
-            let queue = self
-                .state
-                .queues
-                .get(&head.bucket.queue)
-                .expect("a bucket's queue exists");
-            let load = self
-                .owners
-                .entry((&*head.bucket.queue, owner))
-                .or_insert_with(|| queue.load_of(owner));
-            (0..total).for_each(|_| load.lease(shape, ahead));
-        }
-        for (name, each) in &head.bucket.requirements.licenses {
-            *self.licenses.entry(name).or_default() += u64::from(*each) * u64::from(total);
-        }
-    }
-}
-
-/// The result of serving a queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum QueueOutcome {
-    /// Tasks were granted, and more may follow.
-    Some,
-    /// No job of the queue can get a grant now.
-    Nothing,
-    OutOfBudget,
 }
