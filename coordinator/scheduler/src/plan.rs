@@ -25,6 +25,7 @@ mod worker;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 
@@ -42,20 +43,18 @@ pub(crate) use self::reservations::{Barrier, Barriers};
 use self::{
     gangs::Gangs,
     grants::JobGrants,
+    lanes::QueueUsage,
     preempt::Preempting,
     reservations::Reserving,
-    spread::Spread,
+    spread::{Spread, SpreadKey},
     worker::{Worker, WorkerLifetime},
 };
 use crate::{
     State,
     job::Job,
     limits,
-    resources::{requirements::Requirements, session::WorkerDescriptor, shape::Shape},
-    sharing::{
-        queue::{Load, Queue},
-        usage::Usage,
-    },
+    resources::{session::WorkerDescriptor, shape::Shape},
+    sharing::queue::{Load, Queue},
     state::indexes::{Bucket, QueuePosition},
 };
 
@@ -104,16 +103,10 @@ pub fn plan_near<'s>(
     cursor: &Cursor,
     budget: usize,
 ) -> Plan {
-    let heard = relevant(state, heard);
-    run(
-        Planner {
-            locality: Some(locality),
-            ..Planner::new(state, heard, budget)
-        },
-        heard,
-        &[],
-        cursor,
-    )
+    let heard = relevant_sessions(state, heard);
+    let mut planner = Planner::new(state, heard, budget);
+    planner.locality = Some(locality);
+    planner.run(heard, &[], cursor)
 }
 
 /// The plan that there would be if these workers joined now, in this order; the state knows nothing of them. Its grants name
@@ -129,145 +122,93 @@ pub fn plan_with(
         .iter()
         .map(|open| WorkerDescriptor::of(open, state.wall_ms))
         .collect();
-    let heard = relevant(state, heard);
-    run(Planner::new(state, heard, budget), heard, &joining, cursor)
+
+    let heard = relevant_sessions(state, heard);
+    Planner::new(state, heard, budget).run(heard, &joining, cursor)
 }
 
-/// The sessions that a plan must look at: none while nothing waits and no room is kept. Otherwise each of thousands of
-/// workers that reconnect after a failover would cause a look at all the others.
-fn relevant<'h>(state: &State, heard: &'h BTreeSet<u64>) -> &'h BTreeSet<u64> {
+/// The sessions that a plan must look at: none while nothing waits and no capacity is reserved or claimed. Otherwise each of
+/// thousands of workers that reconnect after a failover would cause a look at all the others.
+fn relevant_sessions<'h>(state: &State, heard: &'h BTreeSet<u64>) -> &'h BTreeSet<u64> {
     static NONE: BTreeSet<u64> = BTreeSet::new();
+
     let indexes = &state.indexes;
     let nothing_waits =
         indexes.ready.is_empty() && indexes.grown.is_empty() && indexes.orphans.is_empty();
-    let keeps_capacity = || {
-        !state.reservations().is_empty()
-            || (state.preempts()
-                && state
-                    .sessions
-                    .values()
-                    .any(|session| !session.claims.is_empty()))
-    };
-    if nothing_waits && !keeps_capacity() {
+    if nothing_waits && state.reservations().is_empty() && !has_claims(state) {
         &NONE
     } else {
         heard
     }
 }
 
-fn run<'s>(
-    mut planner: Planner<'s>,
-    heard: &BTreeSet<u64>,
-    joining: &'s [WorkerDescriptor],
-    cursor: &Cursor,
-) -> Plan {
-    let publications = planner.publications(heard);
-    planner.add_workers(joining);
-    planner.reserving.is_resumed = !cursor.at.is_empty();
-    planner.take_up_reservations();
-    let mut search_from_ms = cursor.search_from_ms;
-    planner.allow_evictions(search_from_ms);
-    let cursor = planner.fill(cursor);
-    if cursor.is_none() {
-        planner.grant_ahead();
-        search_from_ms = planner
-            .preempting
-            .pause_until_ms(planner.state.time_ms)
-            .unwrap_or(search_from_ms);
-    } else {
-        // The rest of the pass is another plan, which knows only what is stored.
-        planner
-            .reserving
-            .held
-            .iter()
-            .for_each(|held| held.contest());
-    }
-    Plan {
-        reservations: planner.reservation_changes(),
-        gangs: planner.gangs.grants,
-        grants: planner.grants,
-        publications,
-        finished: cursor.is_none(),
-        cursor: Cursor {
-            search_from_ms,
-            ..cursor.unwrap_or_default()
-        },
-        preempt: planner.preempting.command,
-        wake_ms: planner.wake_ms,
-    }
+fn has_claims(state: &State) -> bool {
+    state.preempts()
+        && state
+            .sessions
+            .values()
+            .any(|session| !session.claims.is_empty())
 }
 
 struct Planner<'s> {
     state: &'s State,
-    /// The workers, in the order of their sessions.
+    /// The workers, in the order of their sessions. A worker's *position* is its index here.
     workers: Vec<Worker<'s>>,
     locality: Option<&'s mut dyn Locality>,
     /// The total capacity of all workers.
     capacity: Shape,
     /// Each queue's load including this plan's grants, and its recent usage.
-    loads: BTreeMap<&'s str, (Load, Usage)>,
-    /// Loads by (queue, owner) including this plan's grants; only for owners who got a grant in a queue with quotas.
-    owners: BTreeMap<(&'s str, &'s str), Load>,
+    queue_usage: BTreeMap<&'s str, QueueUsage>,
+    /// Loads including this plan's grants; only for owners who got a grant from a bucket of their own.
+    owner_loads: BTreeMap<OwnerInQueue<'s>, Load>,
     /// Licenses that the plan has handed out.
     licenses: BTreeMap<&'s str, u64>,
-    taken: BTreeMap<u64, JobGrants>,
-    /// Candidate workers, by queue, requirements and index of the alternative shape.
-    spreads: BTreeMap<(&'s str, &'s Requirements, usize), Spread>,
+    job_grants: BTreeMap<u64, JobGrants>,
+    /// The candidate workers for each shape that the plan has tried to place.
+    spreads: BTreeMap<SpreadKey<'s>, Spread>,
     reserving: Reserving<'s>,
     /// The log time at which time alone may change the plan.
     wake_ms: Option<u64>,
     gangs: Gangs<'s>,
     preempting: Preempting<'s>,
+    /// The rest of the plan's budget.
     steps_left: usize,
+    /// The further tasks whose grants fit into the log entry.
     tasks_left: usize,
     grants: Vec<GrantRun>,
 }
 
+/// The unit to which a quota applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct OwnerInQueue<'s> {
+    queue: &'s str,
+    owner: &'s str,
+}
+
 impl<'s> Planner<'s> {
     fn new(state: &'s State, heard: &BTreeSet<u64>, budget: usize) -> Self {
-        // Both are sorted, and one pass over the two costs a fraction of a lookup for each session.
-        let mut sessions = state.sessions.iter().peekable();
-        let mut workers = Vec::with_capacity(heard.len());
-        for id in heard {
-            while sessions.next_if(|(other, _)| *other < id).is_some() {}
-            let session = sessions
-                .next_if(|(other, _)| *other == id)
-                .map(|(_, session)| session);
-            workers.extend(
-                session
-                    .filter(|session| session.accepts())
-                    .map(|session| Worker::of(*id, session)),
-            );
-        }
-        let of_pools = workers
-            .iter_mut()
-            .filter(|worker| state.pools.contains_key(&*worker.descriptor.pool));
-        of_pools.for_each(|worker| worker.lifetime = WorkerLifetime::Pooled);
+        let workers = workers_in_service(state, heard);
+
         let mut capacity = Shape::default();
-        workers
+        for worker in &workers {
+            capacity.add(&worker.descriptor.capacity);
+        }
+
+        let queue_usage = state
+            .queues
             .iter()
-            .for_each(|worker| capacity.add(&worker.descriptor.capacity));
-        let of = |queue: &Queue| {
-            (
-                queue.load,
-                queue
-                    .usage
-                    .until(state.time_ms, &queue.load.used, state.half_life_ms),
-            )
-        };
+            .map(|(name, queue)| (&**name, QueueUsage::of(state, queue)))
+            .collect();
+
         Self {
             state,
             workers,
             locality: None,
             capacity,
-            loads: state
-                .queues
-                .iter()
-                .map(|(name, queue)| (&**name, of(queue)))
-                .collect(),
-            owners: BTreeMap::new(),
+            queue_usage,
+            owner_loads: BTreeMap::new(),
             licenses: BTreeMap::new(),
-            taken: BTreeMap::new(),
+            job_grants: BTreeMap::new(),
             spreads: BTreeMap::new(),
             reserving: Reserving::default(),
             wake_ms: None,
@@ -281,13 +222,72 @@ impl<'s> Planner<'s> {
 
     /// A planner that answers questions, with all workers that aren't silent.
     fn of_responsive(state: &'s State) -> Self {
-        let responsive = state
+        let responsive: BTreeSet<u64> = state
             .sessions
             .iter()
-            .filter(|(_, session)| session.silent_since_ms.is_none());
-        let mut planner = Self::new(state, &responsive.map(|(id, _)| *id).collect(), 0);
+            .filter(|(_, session)| session.silent_since_ms.is_none())
+            .map(|(id, _)| *id)
+            .collect();
+
+        let mut planner = Self::new(state, &responsive, 0);
         planner.take_up_reservations();
         planner
+    }
+
+    /// Makes one plan, from `cursor` on, until all queues are served or the budget is used up.
+    fn run(
+        mut self,
+        heard: &BTreeSet<u64>,
+        joining: &'s [WorkerDescriptor],
+        cursor: &Cursor,
+    ) -> Plan {
+        let publications = self.assign_publications(heard);
+
+        self.add_workers(joining);
+        self.reserving.is_resumed = !cursor.at.is_empty();
+        self.take_up_reservations();
+        self.allow_evictions(cursor.search_from_ms);
+
+        let stopped_at = self.serve_queues(cursor);
+        let finished = stopped_at.is_none();
+        let mut next_cursor = stopped_at.unwrap_or_default();
+        next_cursor.search_from_ms = cursor.search_from_ms;
+
+        if finished {
+            self.grant_ahead();
+            if let Some(until_ms) = self.preempting.pause_until_ms(self.state.time_ms) {
+                next_cursor.search_from_ms = until_ms;
+            }
+        } else {
+            // The rest of the pass is another plan, which knows only the reservations that are stored.
+            for reservation in &self.reserving.held {
+                reservation.contest();
+            }
+        }
+
+        Plan {
+            reservations: self.reservation_changes(),
+            gangs: self.gangs.grants,
+            grants: self.grants,
+            publications,
+            finished,
+            cursor: next_cursor,
+            preempt: self.preempting.command,
+            wake_ms: self.wake_ms,
+        }
+    }
+
+    /// Adds workers that haven't joined yet, with the sessions that they would get.
+    fn add_workers(&mut self, joining: impl IntoIterator<Item = &'s WorkerDescriptor>) {
+        for (descriptor, session) in joining.into_iter().zip(self.state.next_session()..) {
+            let mut worker = Worker::new(session, descriptor);
+            if self.state.pools.contains_key(&*descriptor.pool) {
+                worker.lifetime = WorkerLifetime::Expected;
+            }
+
+            self.capacity.add(&descriptor.capacity);
+            self.workers.push(worker);
+        }
     }
 
     fn position_of(&self, session: u64) -> Option<usize> {
@@ -297,29 +297,37 @@ impl<'s> Planner<'s> {
     }
 
     /// The positions of the workers that haven't joined yet.
-    fn expected(&self) -> std::ops::Range<usize> {
-        self.workers
-            .partition_point(|worker| worker.session < self.state.next_session())
-            ..self.workers.len()
+    fn expected(&self) -> Range<usize> {
+        let next_session = self.state.next_session();
+        let joined = self
+            .workers
+            .partition_point(|worker| worker.session < next_session);
+        joined..self.workers.len()
+    }
+
+    /// Whether a worker has joined, has no lease, and hasn't run any task to its end.
+    fn is_unused(&self, worker: &Worker) -> bool {
+        if worker.leases > 0 {
+            return false;
+        }
+
+        let Some(session) = self.state.sessions.get(&worker.session) else {
+            return false;
+        };
+        session.health.succeeded_ms.is_none() && session.health.failing_since_ms == 0
     }
 
     fn wake_at(&mut self, time_ms: Option<u64>) {
-        self.wake_ms = self.wake_ms.into_iter().chain(time_ms).min();
+        self.wake_ms = earliest(self.wake_ms, time_ms);
     }
 
-    fn add_workers(&mut self, joining: impl IntoIterator<Item = &'s WorkerDescriptor>) {
-        for (descriptor, session) in joining.into_iter().zip(self.state.next_session()..) {
-            self.capacity.add(&descriptor.capacity);
-            let lifetime = if self.state.pools.contains_key(&*descriptor.pool) {
-                WorkerLifetime::Expected
-            } else {
-                WorkerLifetime::Fixed
-            };
-            self.workers.push(Worker {
-                lifetime,
-                ..Worker::new(session, descriptor)
-            });
-        }
+    fn spend_steps(&mut self, steps: usize) {
+        self.steps_left = self.steps_left.saturating_sub(steps);
+    }
+
+    /// Whether the plan has used up its steps, or filled its log entry.
+    fn is_out_of_budget(&self) -> bool {
+        self.steps_left == 0 || self.tasks_left == 0
     }
 
     fn job(&self, id: u64) -> &'s Job {
@@ -340,4 +348,38 @@ impl<'s> Planner<'s> {
             .get(&bucket.queue)
             .expect("a bucket's queue exists")
     }
+
+    /// A queue's load, including this plan's grants and claims.
+    fn load_of(&self, queue: &str) -> &Load {
+        &self.queue_usage[queue].load
+    }
+}
+
+/// The workers of the `heard` sessions that accept tasks, in the order of their sessions.
+fn workers_in_service<'s>(state: &'s State, heard: &BTreeSet<u64>) -> Vec<Worker<'s>> {
+    let mut workers = Vec::with_capacity(heard.len());
+
+    // Both are sorted, and one pass over the two costs a fraction of a lookup for each session.
+    let mut sessions = state.sessions.iter().peekable();
+    for id in heard {
+        while sessions.next_if(|(other, _)| *other < id).is_some() {}
+        let Some((_, session)) = sessions.next_if(|(other, _)| *other == id) else {
+            continue;
+        };
+        if !session.accepts() {
+            continue;
+        }
+
+        let mut worker = Worker::of(*id, session);
+        if state.pools.contains_key(&*worker.descriptor.pool) {
+            worker.lifetime = WorkerLifetime::Pooled;
+        }
+        workers.push(worker);
+    }
+    workers
+}
+
+/// The earlier of two times, or the one that is present.
+fn earliest(one_ms: Option<u64>, other_ms: Option<u64>) -> Option<u64> {
+    one_ms.into_iter().chain(other_ms).min()
 }

@@ -5,8 +5,12 @@
 //! ahead on a worker that an earlier job could use: the short job would take every freed slot and starve the earlier
 //! job.
 
-use super::{Cursor, Planner, Worker, lanes::Head};
-use crate::{job::Job, limits, resources::session::Session};
+use super::{
+    Cursor, Planner, Worker,
+    grants::{Allotment, FIRST_ALTERNATIVE, GrantKind},
+    lanes::Head,
+};
+use crate::{job::Job, limits, resources::requirements::Requirements};
 
 /// The number of ends from which the mean run time is trusted.
 const PROVEN_ENDS: u32 = 16;
@@ -15,47 +19,34 @@ const AHEAD_MS: f64 = 100.0;
 /// The shortest assumed run time of a task: spawning alone takes that long.
 const MIN_MS: f64 = 0.5;
 
-/// The number of a job's tasks that make 100 ms of work for one slot; `None` if the job isn't granted ahead.
-fn depth(job: &Job) -> Option<f64> {
-    if job.settings.at_most_once || job.runs.ends < PROVEN_ENDS {
-        return None;
-    }
-    let mean = (job.runs.run_ms as f64 / f64::from(job.runs.ends)).max(MIN_MS);
-    (mean < AHEAD_MS).then_some(AHEAD_MS / mean)
-}
-
 impl<'s> Planner<'s> {
     /// Fills up what workers hold ahead, in the order of the queues, after all capacity was granted.
     pub(super) fn grant_ahead(&mut self) {
-        let mut open: Vec<usize> = (0..self.workers.len()).collect();
+        // The positions of the workers that no earlier job is waiting for.
+        let mut open_workers: Vec<usize> = (0..self.workers.len()).collect();
+
         for mut lane in self.lanes(&Cursor::default()).in_order() {
             while let Some(head) = lane.pop() {
-                if open.is_empty() || self.tasks_left == 0 || self.steps_left == 0 {
+                if open_workers.is_empty() || self.is_out_of_budget() {
                     return;
                 }
                 // A multi-node job protects its workers by a reservation.
-                if head.bucket.requirements.nodes > 0 {
+                if head.is_multi_node() {
                     continue;
                 }
-                self.steps_left = self.steps_left.saturating_sub(1 + open.len());
-                let requirements = &head.bucket.requirements;
-                let alone = head.grown.is_some()
-                    || requirements.shapes.len() > 1
-                    || !requirements.licenses.is_empty();
-                if let Some(depth) = depth(self.job(head.job_id())).filter(|_| !alone) {
-                    self.fill_ahead(&head, &open, depth);
+                self.spend_steps(1 + open_workers.len());
+
+                if let Some(tasks_per_slot) = tasks_ahead_per_slot(&head, self.job(head.job_id())) {
+                    self.fill_ahead(&head, &open_workers, tasks_per_slot);
                 }
-                if self.pending(&head) > 0
-                    && self.remaining_capacity(head.bucket, requirements.shape()) > 0
-                {
+
+                let requirements = head.requirements();
+                let waits_for_workers = self.pending(&head) > 0
+                    && self.remaining_capacity(head.bucket, requirements.shape()) > 0;
+                if waits_for_workers {
                     // This job's remaining tasks come next, so later jobs get nothing on workers that it could use.
-                    open.retain(|worker| {
-                        let worker = &self.workers[*worker];
-                        !requirements
-                            .shapes
-                            .iter()
-                            .any(|shape| worker.could_hold(requirements, shape))
-                    });
+                    open_workers
+                        .retain(|position| !could_use(&self.workers[*position], requirements));
                 } else {
                     lane.push_next(self.state, &head);
                 }
@@ -63,61 +54,112 @@ impl<'s> Planner<'s> {
         }
     }
 
-    /// Whether a worker has a task of this job. Only then is a slot sure to free up soon: other jobs may run long.
-    fn runs(&self, worker: &Worker, id: u64) -> bool {
-        let leases = |session: &Session| {
-            session
-                .holds
-                .leases
-                .range((id, 0)..=(id, u32::MAX))
-                .next()
-                .is_some()
-        };
-        worker.granted == id || self.state.sessions.get(&worker.session).is_some_and(leases)
-    }
-
-    fn fill_ahead(&mut self, head: &Head<'s>, open: &[usize], depth: f64) {
-        let id = head.job_id();
-        let requirements = &head.bucket.requirements;
-        let capacity = u64::from(self.pending(head))
-            .min(self.allowance(head, requirements.shape()))
+    /// Grants tasks of a head ahead of need, on those of the `open_workers` that are running low.
+    fn fill_ahead(&mut self, head: &Head<'s>, open_workers: &[usize], tasks_per_slot: f64) {
+        let available = u64::from(self.pending(head))
+            .min(self.allowance(head, head.requirements().shape()))
             .min(self.tasks_left as u64);
-        let mut hungry: Vec<(usize, usize)> = Vec::new();
-        for worker in open {
-            let one = &self.workers[*worker];
-            let places = requirements.shape().times(&one.descriptor.capacity) as f64;
-            // The target is rounded up, so that a worker has at least one task waiting for each slot.
-            let target = ((depth * places).ceil() as usize).min(limits::AHEAD);
-            // A worker is topped up when half is gone: many small entries would cost more than they bring.
-            let low = places >= 1.0 && one.ahead * 2 <= target && one.ahead < target;
-            // On a worker with a reservation, another job's waiting tasks would take the reserved capacity.
-            let is_open = || {
-                one.barrier(requirements, &one.descriptor.capacity, |held| {
-                    held.holder.job == id
-                })
-                .is_none()
-            };
-            if !one.sated
-                && low
-                && requirements.unmet(one.descriptor).is_none()
-                && self.runs(one, id)
-                && is_open()
-            {
-                hungry.push((*worker, target - one.ahead));
+
+        let mut allotments = Vec::new();
+        for &position in open_workers {
+            let worker = &self.workers[position];
+            let tasks = top_up(worker, head.requirements(), tasks_per_slot);
+            if tasks > 0 && self.takes_tasks_ahead(worker, head) {
+                allotments.push(Allotment {
+                    worker: position,
+                    tasks,
+                });
             }
         }
-        // Scarce tasks are shared evenly, or one worker would still be busy long after the others.
-        let mut left = capacity as usize;
-        let mut shares = Vec::with_capacity(hungry.len());
-        hungry.sort_unstable_by_key(|(_, wanted)| *wanted);
-        let count = hungry.len();
-        for (position, (worker, wanted)) in hungry.into_iter().enumerate() {
-            let fair = left.div_ceil(count - position);
-            let share = wanted.min(fair);
-            left -= share;
-            self.workers[worker].ahead += share;
-            shares.push((worker, share));
+        share_evenly(&mut allotments, available as usize);
+
+        for allotment in &allotments {
+            self.workers[allotment.worker].ahead += allotment.tasks;
         }
-        self.hand_out(head, &shares, 0, true);
+        self.hand_out(head, &allotments, FIRST_ALTERNATIVE, GrantKind::Ahead);
+    }
+
+    /// Whether tasks of a head may wait on a worker.
+    fn takes_tasks_ahead(&self, worker: &Worker, head: &Head) -> bool {
+        let job_id = head.job_id();
+        let requirements = head.requirements();
+        if worker.sated || requirements.unmet(worker.descriptor).is_some() {
+            return false;
+        }
+        // Only a task of the same job is sure to free a slot soon: other jobs may run long.
+        if !self.has_task_of(worker, job_id) {
+            return false;
+        }
+
+        // The waiting tasks would take whatever comes free, including the capacity that another job has reserved.
+        let whole_worker = &worker.descriptor.capacity;
+        let barrier = worker.barrier(requirements, whole_worker, |reservation| {
+            reservation.holder.job == job_id
+        });
+        barrier.is_none()
+    }
+
+    /// Whether a worker holds a lease of a job, or its last grant in this plan was for that job.
+    fn has_task_of(&self, worker: &Worker, job_id: u64) -> bool {
+        if worker.last_granted_job == Some(job_id) {
+            return true;
+        }
+
+        let Some(session) = self.state.sessions.get(&worker.session) else {
+            return false;
+        };
+        let mut leases = session.holds.leases.range((job_id, 0)..=(job_id, u32::MAX));
+        leases.next().is_some()
+    }
+}
+
+/// The number of a head's tasks that make 100 ms of work for one slot; `None` if they aren't granted ahead.
+fn tasks_ahead_per_slot(head: &Head, job: &Job) -> Option<f64> {
+    let requirements = head.requirements();
+    let is_plain =
+        head.grown.is_none() && requirements.shapes.len() == 1 && requirements.licenses.is_empty();
+    if !is_plain || job.settings.at_most_once || job.runs.ends < PROVEN_ENDS {
+        return None;
+    }
+
+    let mean_ms = (job.runs.run_ms as f64 / f64::from(job.runs.ends)).max(MIN_MS);
+    if mean_ms >= AHEAD_MS {
+        return None;
+    }
+    Some(AHEAD_MS / mean_ms)
+}
+
+fn could_use(worker: &Worker, requirements: &Requirements) -> bool {
+    requirements
+        .shapes
+        .iter()
+        .any(|shape| worker.could_hold(requirements, shape))
+}
+
+/// The number of tasks that bring what a worker holds ahead back to its target; 0 while it has more than half of that.
+fn top_up(worker: &Worker, requirements: &Requirements, tasks_per_slot: f64) -> usize {
+    let slots = requirements.shape().times(&worker.descriptor.capacity);
+    // The target is rounded up, so that a worker has at least one task waiting for each slot.
+    let target = ((tasks_per_slot * slots as f64).ceil() as usize).min(limits::AHEAD);
+
+    // Many small entries would cost more than they bring.
+    if worker.ahead * 2 > target {
+        return 0;
+    }
+    target - worker.ahead
+}
+
+/// Cuts the allotments down to `available` tasks in all. Scarce tasks are shared evenly, or one worker would still be busy
+/// long after the others.
+fn share_evenly(allotments: &mut [Allotment], available: usize) {
+    // The smallest come first, so that the larger ones can share what those leave.
+    allotments.sort_unstable_by_key(|allotment| allotment.tasks);
+
+    let mut tasks_left = available;
+    let count = allotments.len();
+    for (served, allotment) in allotments.iter_mut().enumerate() {
+        let even_share = tasks_left.div_ceil(count - served);
+        allotment.tasks = allotment.tasks.min(even_share);
+        tasks_left -= allotment.tasks;
     }
 }

@@ -11,7 +11,10 @@ use std::{
 use super::{Cursor, Planner};
 use crate::{
     State,
-    resources::shape::{Resource, Shape},
+    resources::{
+        requirements::Requirements,
+        shape::{Resource, Shape},
+    },
     sharing::{
         queue::{Load, Queue},
         usage::Usage,
@@ -33,10 +36,55 @@ pub(super) struct Head<'s> {
     pub bucket: &'s Bucket,
 }
 
-impl Head<'_> {
+impl<'s> Head<'s> {
+    pub fn of_job(bucket: &'s Bucket, turn: QueuePosition) -> Self {
+        Self {
+            turn,
+            grown: None,
+            bucket,
+        }
+    }
+
+    fn of_grown_task(bucket: &'s Bucket, turn: QueuePosition, ordinal: u32) -> Self {
+        Self {
+            turn,
+            grown: Some(ordinal),
+            bucket,
+        }
+    }
+
     pub fn job_id(&self) -> u64 {
         let (_, job_id) = self.turn;
         job_id
+    }
+
+    pub fn queue(&self) -> &'s str {
+        &self.bucket.queue
+    }
+
+    pub fn requirements(&self) -> &'s Requirements {
+        &self.bucket.requirements
+    }
+
+    pub fn is_multi_node(&self) -> bool {
+        self.bucket.requirements.nodes > 0
+    }
+
+    /// The job or task that follows this one in its bucket.
+    fn successor(&self, state: &State) -> Option<Self> {
+        match self.grown {
+            None => {
+                let (priority, job_id) = self.turn;
+                let line = &state.indexes.ready[self.bucket];
+                let turn = line.get_next((priority, job_id + 1))?;
+                Some(Self::of_job(self.bucket, turn))
+            }
+            Some(ordinal) => {
+                let line = &state.indexes.grown[self.bucket];
+                let &(turn, next_ordinal) = line.get_next(&(self.turn, ordinal + 1))?;
+                Some(Self::of_grown_task(self.bucket, turn, next_ordinal))
+            }
+        }
     }
 }
 
@@ -59,24 +107,9 @@ impl<'s> Lane<'s> {
 
     /// Pushes the successor of `head` in its bucket, if there is one.
     pub fn push_next(&mut self, state: &'s State, head: &Head<'s>) {
-        let (priority, job) = head.turn;
-        let next = match head.grown {
-            None => state.indexes.ready[head.bucket]
-                .get_next((priority, job + 1))
-                .map(|turn| (turn, None)),
-            Some(ordinal) => {
-                let line = &state.indexes.grown[head.bucket];
-                line.get_next(&(head.turn, ordinal + 1))
-                    .map(|(turn, ordinal)| (*turn, Some(*ordinal)))
-            }
-        };
-        self.heads.extend(next.map(|(turn, grown)| {
-            Reverse(Head {
-                turn,
-                grown,
-                bucket: head.bucket,
-            })
-        }));
+        if let Some(next) = head.successor(state) {
+            self.push(next);
+        }
     }
 
     pub fn peek(&self) -> Option<&Head<'s>> {
@@ -87,10 +120,18 @@ impl<'s> Lane<'s> {
 /// All queues that have something to grant, in the order in which they are served.
 #[derive(Debug)]
 pub(super) struct Lanes<'s> {
-    order: BinaryHeap<Reverse<(Rank, usize)>>,
-    lanes: Vec<Option<Lane<'s>>>,
+    order: BinaryHeap<Reverse<RankedSlot>>,
+    /// A slot is empty while its lane is being served, and after the lane is closed.
+    slots: Vec<Option<Lane<'s>>>,
     /// Queues from which this plan can grant nothing more.
     closed: Vec<Arc<str>>,
+}
+
+/// The rank of the lane in a slot. Among equal ranks, the lower slot is served first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RankedSlot {
+    rank: Rank,
+    slot: usize,
 }
 
 /// A queue's rank; a lower rank is served first.
@@ -101,36 +142,58 @@ pub(crate) struct Rank {
     share: u128,
 }
 
+/// A lane whose turn has come.
+#[derive(Debug)]
+pub(super) struct LaneTurn<'s> {
+    pub lane: Lane<'s>,
+    /// The number of tasks that it may get before another lane's turn.
+    pub max_tasks: u64,
+}
+
 impl<'s> Lanes<'s> {
-    /// Takes out the next lane to serve, with the number of tasks that it may get before another lane's turn.
-    pub fn first(&mut self, planner: &Planner<'s>) -> Option<(Lane<'s>, u64)> {
-        let Reverse((rank, at)) = self.order.pop()?;
-        let lane = self.lanes[at].take().expect("a lane in the order is there");
-        let quota = match (self.order.peek(), lane.peek()) {
-            (None, _) | (_, None) => u64::MAX,
-            (Some(_), Some(_)) if !rank.has_its_guarantee => 1,
-            (Some(Reverse((next, _))), Some(_)) if next.tier != rank.tier => u64::MAX,
-            (Some(Reverse((next, _))), Some(head)) => {
-                let each = planner
-                    .share_of(head.bucket.requirements.shape(), lane.queue)
-                    .max(1);
-                u64::try_from(next.share.saturating_sub(rank.share) / each)
-                    .unwrap_or(u64::MAX)
-                    .saturating_add(1)
-            }
+    /// Takes out the next lane to serve.
+    pub fn next_turn(&mut self, planner: &Planner<'s>) -> Option<LaneTurn<'s>> {
+        let Reverse(RankedSlot { rank, slot }) = self.order.pop()?;
+        let lane = self.slots[slot]
+            .take()
+            .expect("a lane in the order is there");
+        let max_tasks = self.tasks_in_turn(&lane, rank, planner);
+        Some(LaneTurn { lane, max_tasks })
+    }
+
+    /// The number of tasks after which the lane that was just taken out may fall behind the next one.
+    fn tasks_in_turn(&self, lane: &Lane<'s>, rank: Rank, planner: &Planner<'s>) -> u64 {
+        let Some(Reverse(next)) = self.order.peek() else {
+            return u64::MAX;
         };
-        Some((lane, quota))
+        let Some(head) = lane.peek() else {
+            return u64::MAX;
+        };
+
+        // Any task may be the one that fulfils the guarantee.
+        if !rank.has_its_guarantee {
+            return 1;
+        }
+        if next.rank.tier != rank.tier {
+            return u64::MAX;
+        }
+
+        let lead = next.rank.share.saturating_sub(rank.share);
+        let share_per_task = planner.share_of(head.requirements().shape(), lane.queue);
+        let tasks_to_draw_level = u64::try_from(lead / share_per_task.max(1)).unwrap_or(u64::MAX);
+        tasks_to_draw_level.saturating_add(1)
     }
 
     pub fn put_back(&mut self, lane: Lane<'s>, planner: &Planner<'s>) {
         let rank = planner.rank(&lane.name, lane.queue);
-        let free = self
-            .lanes
+        let slot = self
+            .slots
             .iter()
             .position(Option::is_none)
             .expect("it was taken out");
-        self.lanes[free] = Some(lane);
-        self.order.push(Reverse((rank, free)));
+
+        self.slots[slot] = Some(lane);
+        self.order.push(Reverse(RankedSlot { rank, slot }));
     }
 
     pub fn close(&mut self, lane: Lane<'s>) {
@@ -140,110 +203,142 @@ impl<'s> Lanes<'s> {
 
     /// The position at which an unfinished plan is resumed.
     pub fn cursor(self) -> Cursor {
-        let open = self.lanes.into_iter().flatten().map(|lane| {
+        let mut cursor = Cursor::default();
+        for lane in self.slots.into_iter().flatten() {
             let turn = lane.peek().map(|head| head.turn);
-            (lane.name, turn)
-        });
-        let closed = self.closed.into_iter().map(|name| (name, None));
-        Cursor {
-            at: open.chain(closed).collect(),
-            ..Cursor::default()
+            cursor.at.insert(lane.name, turn);
         }
+        for name in self.closed {
+            cursor.at.insert(name, None);
+        }
+        cursor
     }
 
     /// All lanes, the one that is to be served first in front.
     pub fn in_order(mut self) -> Vec<Lane<'s>> {
-        let mut lanes = Vec::with_capacity(self.lanes.len());
-        while let Some(Reverse((_, at))) = self.order.pop() {
-            lanes.extend(self.lanes[at].take());
+        let mut lanes = Vec::with_capacity(self.slots.len());
+        while let Some(Reverse(RankedSlot { slot, .. })) = self.order.pop() {
+            lanes.extend(self.slots[slot].take());
         }
         lanes
+    }
+}
+
+impl Cursor {
+    /// Whether an earlier plan of this pass has looked at all jobs of a queue.
+    fn has_finished(&self, queue: &str) -> bool {
+        self.at.get(queue) == Some(&None)
+    }
+
+    /// The turn at which an earlier plan of this pass stopped in a queue.
+    fn stopped_at(&self, queue: &str) -> Option<QueuePosition> {
+        self.at.get(queue).copied().flatten()
     }
 }
 
 impl<'s> Planner<'s> {
     /// The queues that have something to grant, from where an earlier plan stopped.
     pub(super) fn lanes(&self, cursor: &Cursor) -> Lanes<'s> {
-        let mut by_queue: BTreeMap<&Arc<str>, BinaryHeap<Reverse<Head<'s>>>> = BTreeMap::new();
-        let indexes = &self.state.indexes;
-        let mut add = |bucket: &'s Bucket, head: Option<(QueuePosition, Option<u32>)>| {
-            let head = head.map(|(turn, grown)| {
-                Reverse(Head {
-                    turn,
-                    grown,
-                    bucket,
-                })
-            });
-            by_queue.entry(&bucket.queue).or_default().extend(head);
-        };
-        let closed =
-            |bucket: &Bucket| !self.is_open(bucket) || cursor.at.get(&bucket.queue) == Some(&None);
-        let from = |bucket: &Bucket| cursor.at.get(&bucket.queue).copied().flatten();
-        for (bucket, line) in indexes.ready.iter().filter(|(bucket, _)| !closed(bucket)) {
-            let first = from(bucket).map_or_else(|| line.get_min(), |at| line.get_next(at));
-            add(bucket, first.map(|turn| (turn, None)));
+        let mut slots = Vec::new();
+        let mut order = Vec::new();
+        for (slot, (name, heads)) in self.heads_by_queue(cursor).into_iter().enumerate() {
+            let queue = self
+                .state
+                .queues
+                .get(name)
+                .expect("a bucket's queue exists");
+            let rank = self.rank(name, queue);
+            order.push(Reverse(RankedSlot { rank, slot }));
+            slots.push(Some(Lane {
+                name: name.clone(),
+                queue,
+                heads,
+            }));
         }
-        for (bucket, line) in indexes.grown.iter().filter(|(bucket, _)| !closed(bucket)) {
-            let first = from(bucket).map_or_else(|| line.get_min(), |at| line.get_next(&(at, 0)));
-            add(bucket, first.map(|(turn, ordinal)| (*turn, Some(*ordinal))));
-        }
-        let lanes: Vec<_> = by_queue
-            .into_iter()
-            .map(|(name, heads)| {
-                let queue = self
-                    .state
-                    .queues
-                    .get(name)
-                    .expect("a bucket's queue exists");
-                Some(Lane {
-                    name: name.clone(),
-                    queue,
-                    heads,
-                })
-            })
-            .collect();
-        let ranks = lanes
-            .iter()
-            .flatten()
-            .map(|lane| self.rank(&lane.name, lane.queue));
-        let order = ranks.zip(0..).map(Reverse).collect();
+
         Lanes {
-            order,
-            lanes,
+            order: order.into(),
+            slots,
             closed: Vec::new(),
         }
     }
 
-    /// The place in the queue of a job, or of its task whose memory has grown, if it may start.
-    pub(super) fn head_of(&self, id: u64, grown: Option<u32>) -> Option<Head<'s>> {
+    /// The head of each open bucket, at or after the cursor.
+    fn heads_by_queue(
+        &self,
+        cursor: &Cursor,
+    ) -> BTreeMap<&'s Arc<str>, BinaryHeap<Reverse<Head<'s>>>> {
         let indexes = &self.state.indexes;
-        let job = self.state.jobs.get(id)?;
-        let turn = turn_of(&job.settings, id);
-        let bucket = match grown {
-            None => {
-                indexes
-                    .ready
-                    .get_key_value(&indexes.bucket(&job.settings))
-                    .filter(|_| job.ready())?
-                    .0
+        let mut by_queue: BTreeMap<_, BinaryHeap<_>> = BTreeMap::new();
+
+        for (bucket, line) in &indexes.ready {
+            if !self.is_open(bucket) || cursor.has_finished(&bucket.queue) {
+                continue;
             }
-            Some(ordinal) => {
-                let requirements = Arc::new(
-                    job.settings
-                        .requirements
-                        .grown(job.records.get(&ordinal)?.memory_mib),
-                );
-                let line = indexes
-                    .grown
-                    .get_key_value(&indexes.bucket_for(&job.settings, requirements));
-                line.filter(|(_, line)| line.contains(&(turn, ordinal)))?.0
+
+            let heads = by_queue.entry(&bucket.queue).or_default();
+            let first = match cursor.stopped_at(&bucket.queue) {
+                Some(turn) => line.get_next(turn),
+                None => line.get_min(),
+            };
+            if let Some(turn) = first {
+                heads.push(Reverse(Head::of_job(bucket, turn)));
             }
-        };
-        Some(Head {
-            turn,
-            grown,
-            bucket,
-        })
+        }
+
+        for (bucket, line) in &indexes.grown {
+            if !self.is_open(bucket) || cursor.has_finished(&bucket.queue) {
+                continue;
+            }
+
+            let heads = by_queue.entry(&bucket.queue).or_default();
+            let first = match cursor.stopped_at(&bucket.queue) {
+                Some(turn) => line.get_next(&(turn, 0)),
+                None => line.get_min(),
+            };
+            if let Some(&(turn, ordinal)) = first {
+                heads.push(Reverse(Head::of_grown_task(bucket, turn, ordinal)));
+            }
+        }
+
+        by_queue
+    }
+
+    /// The place in the queue of a job, or of its task whose memory has grown, if it may start.
+    pub(super) fn head_of(&self, job_id: u64, grown: Option<u32>) -> Option<Head<'s>> {
+        match grown {
+            None => self.head_of_job(job_id),
+            Some(ordinal) => self.head_of_grown_task(job_id, ordinal),
+        }
+    }
+
+    fn head_of_job(&self, job_id: u64) -> Option<Head<'s>> {
+        let job = self.state.jobs.get(job_id)?;
+        if !job.ready() {
+            return None;
+        }
+
+        let indexes = &self.state.indexes;
+        let (bucket, _) = indexes
+            .ready
+            .get_key_value(&indexes.bucket(&job.settings))?;
+        Some(Head::of_job(bucket, turn_of(&job.settings, job_id)))
+    }
+
+    fn head_of_grown_task(&self, job_id: u64, ordinal: u32) -> Option<Head<'s>> {
+        let job = self.state.jobs.get(job_id)?;
+        let memory_mib = job.records.get(&ordinal)?.memory_mib;
+        let requirements = Arc::new(job.settings.requirements.grown(memory_mib));
+
+        let indexes = &self.state.indexes;
+        let key = indexes.bucket_for(&job.settings, requirements);
+        let (bucket, line) = indexes.grown.get_key_value(&key)?;
+
+        let turn = turn_of(&job.settings, job_id);
+        if !line.contains(&(turn, ordinal)) {
+            return None;
+        }
+        Some(Head::of_grown_task(bucket, turn, ordinal))
     }
 
     pub(super) fn is_served_before(&self, one: &Bucket, other: &Bucket) -> bool {
@@ -251,14 +346,13 @@ impl<'s> Planner<'s> {
     }
 
     fn rank(&self, name: &str, queue: &Queue) -> Rank {
-        let (load, usage) = &self.loads[name];
-        rank(queue, load, usage, &self.capacity)
+        self.queue_usage[name].rank(queue, &self.capacity)
     }
 
     /// The amount that one more task of this shape adds to its queue's share.
     fn share_of(&self, shape: &Shape, queue: &Queue) -> u128 {
-        dominant(
-            |resource| u128::from(shape.amount(resource)) * u128::from(PRESENT_MS),
+        dominant_share(
+            |resource| present_usage(shape, resource),
             queue,
             &self.capacity,
         )
@@ -268,43 +362,66 @@ impl<'s> Planner<'s> {
 impl State {
     /// Whether a job comes before another in one queue.
     pub(crate) fn stands_before(&self, id: u64, other: u64) -> bool {
-        let (Some(one), Some(two)) = (self.jobs.get(id), self.jobs.get(other)) else {
+        let (Some(job), Some(other_job)) = (self.jobs.get(id), self.jobs.get(other)) else {
             return false;
         };
-        one.settings.queue == two.settings.queue
-            && turn_of(&one.settings, id) < turn_of(&two.settings, other)
+
+        job.settings.queue == other_job.settings.queue
+            && turn_of(&job.settings, id) < turn_of(&other_job.settings, other)
     }
 }
 
 /// A queue's rank in the current state, for `explain`.
 pub(crate) fn rank_of(state: &State, queue: &Queue, capacity: &Shape) -> Rank {
-    let usage = queue
-        .usage
-        .until(state.time_ms, &queue.load.used, state.half_life_ms);
-    rank(queue, &queue.load, &usage, capacity)
+    QueueUsage::of(state, queue).rank(queue, capacity)
 }
 
-fn rank(queue: &Queue, load: &Load, usage: &Usage, capacity: &Shape) -> Rank {
-    let used = |resource: Resource| {
-        u128::from(usage.amount(resource))
-            + u128::from(load.used.amount(resource)) * u128::from(PRESENT_MS)
-    };
-    Rank {
-        has_its_guarantee: !queue.is_short(load),
-        tier: Reverse(queue.policy.tier),
-        share: dominant(used, queue, capacity),
+/// What a queue uses now, and what it has used recently.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct QueueUsage {
+    pub load: Load,
+    recent: Usage,
+}
+
+impl QueueUsage {
+    pub fn of(state: &State, queue: &Queue) -> Self {
+        Self {
+            load: queue.load,
+            recent: queue
+                .usage
+                .until(state.time_ms, &queue.load.used, state.half_life_ms),
+        }
+    }
+
+    fn rank(&self, queue: &Queue, capacity: &Shape) -> Rank {
+        Rank {
+            has_its_guarantee: !queue.is_short(&self.load),
+            tier: Reverse(queue.policy.tier),
+            share: dominant_share(|resource| self.amount(resource), queue, capacity),
+        }
+    }
+
+    fn amount(&self, resource: Resource) -> u128 {
+        u128::from(self.recent.amount(resource)) + present_usage(&self.load.used, resource)
     }
 }
 
-/// The dominant share: the largest fraction of any resource that the amounts take, divided by the queue's weight.
-fn dominant(amount: impl Fn(Resource) -> u128, queue: &Queue, capacity: &Shape) -> u128 {
-    let part = |resource: Resource| {
-        let all = u128::from(capacity.amount(resource)) * u128::from(queue.weight.max(1));
-        (all > 0).then(|| amount(resource).saturating_mul(UNIT) / all)
-    };
-    Resource::ALL
-        .into_iter()
-        .filter_map(part)
-        .max()
-        .unwrap_or_default()
+/// The usage that a resource counts for while it is in use.
+fn present_usage(in_use: &Shape, resource: Resource) -> u128 {
+    u128::from(in_use.amount(resource)) * u128::from(PRESENT_MS)
+}
+
+/// The largest fraction of any resource of the grid that the amounts take, divided by the queue's weight.
+fn dominant_share(amount: impl Fn(Resource) -> u128, queue: &Queue, capacity: &Shape) -> u128 {
+    let weight = u128::from(queue.weight.max(1));
+
+    let mut largest = 0;
+    for resource in Resource::ALL {
+        let weighted_capacity = u128::from(capacity.amount(resource)) * weight;
+        let scaled_amount = amount(resource).saturating_mul(UNIT);
+        if let Some(share) = scaled_amount.checked_div(weighted_capacity) {
+            largest = share.max(largest);
+        }
+    }
+    largest
 }

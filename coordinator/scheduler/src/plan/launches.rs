@@ -8,11 +8,7 @@ mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::{
-    sources::{Host, Source, booting},
-    survey::Survey,
-};
-use super::Planner;
+use self::{sources::sources_of, survey::Survey};
 use crate::{State, job::Job, resources::pools::Clearing};
 
 /// Waiting jobs that one survey considers.
@@ -66,79 +62,72 @@ pub struct WantedLaunch {
 impl State {
     /// The needs of the waiting multi-node jobs, given the workers that are `heard`. `offers` are in the order of preference.
     pub fn gang_demand(&self, heard: &BTreeSet<u64>, offers: &[Offer], now_ms: u64) -> GangDemand {
-        let jobs = self.gangs_in_turn();
+        let jobs = gangs_in_turn(self);
         if jobs.is_empty() {
             return GangDemand::default();
         }
-        let sources: Vec<Source> = offers
-            .iter()
-            .enumerate()
-            .flat_map(|(rank, offer)| self.sources(offer, rank))
-            .collect();
-        let mut planner = Planner::new(self, heard, 0);
-        planner.take_up_reservations();
-        let workers = planner.workers.iter().map(|worker| Host {
-            descriptor: worker.descriptor,
-            session: Some(worker.session),
-            zone: Some(worker.descriptor.zone()),
-            free: worker.free,
-        });
-        let hosts: Vec<Host> = workers.chain(booting(&sources)).collect();
-        let most = (BUDGET / hosts.len().max(1)).max(1);
-        let claimants = self
-            .sessions
-            .values()
-            .flat_map(|session| &session.claims)
-            .map(|claim| claim.job)
-            .collect();
-        let sizes = self.sizes();
-        let capacity = self.pool_capacity();
-        let (clearing, demand) = Default::default();
-        let mut survey = Survey {
-            planner,
-            sources: &sources,
-            hosts,
-            now_ms,
-            claimants,
-            sizes,
-            capacity,
-            clearing,
-            demand,
-        };
-        jobs.into_iter()
-            .take(most)
-            .for_each(|(id, job)| survey.serve(id, job));
-        survey.demand
+
+        let mut sources = Vec::new();
+        for (rank, offer) in offers.iter().enumerate() {
+            sources.extend(sources_of(self, offer, rank));
+        }
+
+        let mut survey = Survey::new(self, heard, &sources, now_ms);
+        let jobs_in_budget = (BUDGET / survey.host_count().max(1)).max(1);
+        for gang in jobs.into_iter().take(jobs_in_budget) {
+            survey.serve(gang.id, gang.job);
+        }
+        survey.into_demand()
+    }
+}
+
+/// A multi-node job that waits for its nodes.
+struct WaitingGang<'s> {
+    id: u64,
+    job: &'s Job,
+}
+
+/// The waiting multi-node jobs by standing. Among equals, those with a reservation come first, then those with new machines, and
+/// then the others.
+fn gangs_in_turn(state: &State) -> Vec<WaitingGang<'_>> {
+    let reserved: Vec<u64> = state
+        .reservations()
+        .iter()
+        .map(|reservation| reservation.job_id)
+        .collect();
+    let launched = jobs_with_machines(state);
+
+    let mut unreserved = Vec::new();
+    for (bucket, line) in &state.indexes.ready {
+        if bucket.requirements.nodes > 0 {
+            let turns = line.iter().take(JOBS);
+            unreserved.extend(turns.filter(|(_, id)| !reserved.contains(id)));
+        }
+    }
+    unreserved.sort_by_key(|&(priority, id)| (!launched.contains(&id), priority, id));
+    let unreserved_ids = unreserved.into_iter().map(|(_, id)| id);
+
+    let mut gangs = Vec::new();
+    for id in reserved.into_iter().chain(unreserved_ids) {
+        if let Some(job) = state.jobs.get(id)
+            && job.awaits_nodes()
+        {
+            gangs.push(WaitingGang { id, job });
+        }
     }
 
-    /// The waiting multi-node jobs by standing: those with a reservation, those with new machines, and then the others.
-    fn gangs_in_turn(&self) -> Vec<(u64, &Job)> {
-        let reserved: Vec<u64> = self.reservations().iter().map(|one| one.job_id).collect();
-        let machines = self
-            .pools
-            .values()
-            .flat_map(|pool| pool.machines.values())
-            .filter(|machine| !machine.retired);
-        let launched: BTreeSet<u64> = machines
-            .filter_map(|machine| Some(machine.launch.as_ref()?.job_id))
-            .collect();
-        let lines = self
-            .indexes
-            .ready
-            .iter()
-            .filter(|(bucket, _)| bucket.requirements.nodes > 0);
-        let mut turns: Vec<_> = lines.flat_map(|(_, line)| line.iter().take(JOBS)).collect();
-        turns.retain(|(_, id)| !reserved.contains(id));
-        turns.sort_by_key(|&(priority, id)| (!launched.contains(&id), priority, id));
-        let ids = reserved
-            .iter()
-            .copied()
-            .chain(turns.into_iter().map(|(_, id)| id));
-        let mut jobs: Vec<_> = ids
-            .filter_map(|id| Some((id, self.jobs.get(id).filter(|job| job.awaits_nodes())?)))
-            .collect();
-        jobs.sort_by_cached_key(|(id, _)| self.by_standing(*id));
-        jobs.truncate(JOBS);
-        jobs
-    }
+    gangs.sort_by_cached_key(|gang| state.by_standing(gang.id));
+    gangs.truncate(JOBS);
+    gangs
+}
+
+/// The jobs for which machines were started that aren't retired.
+fn jobs_with_machines(state: &State) -> BTreeSet<u64> {
+    state
+        .pools
+        .values()
+        .flat_map(|pool| pool.machines.values())
+        .filter(|machine| !machine.retired)
+        .filter_map(|machine| Some(machine.launch.as_ref()?.job_id))
+        .collect()
 }

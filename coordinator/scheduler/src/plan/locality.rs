@@ -2,7 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Planner, lanes::Head};
+use super::{
+    Planner,
+    grants::{Allotment, GrantKind},
+    lanes::Head,
+    spread::SpreadKey,
+};
 
 /// A source of which workers hold a task's inputs. The planner opens no spec, and caches aren't in the state.
 pub trait Locality {
@@ -20,37 +25,22 @@ pub struct Holders {
     pub of_all_tasks: bool,
 }
 
+/// A queued task, and the workers that hold its inputs.
+struct LocatedTask {
+    ordinal: u32,
+    holders: Holders,
+}
+
 impl<'s> Planner<'s> {
-    /// Grants up to `most` tasks of a head, in their order, for as long as their inputs matter; how many it granted.
+    /// Grants up to `most` tasks of a head, in their order, for as long as their inputs matter. Returns their number.
     pub(super) fn place_near(&mut self, head: &Head<'s>, alternative: usize, most: u64) -> u64 {
-        let requirements = &*head.bucket.requirements;
-        let shape = &head.bucket.requirements.shapes[alternative];
-        let key = (&*head.bucket.queue, requirements, alternative);
         let mut granted = 0;
         while granted < most
-            && let Some((ordinal, holders)) = self.holders_from(head, self.next_ordinal(head))
+            && let Some(task) = self.locate_from(head, self.next_ordinal(head))
+            && let Some(wanted) = self.tasks_placed_alike(head, alternative, &task, most - granted)
         {
-            let wanted = if holders.of_all_tasks {
-                most - granted
-            } else if holders.held_mib.is_empty() {
-                // Tasks whose inputs nobody holds are placed together, as those without inputs are.
-                let capacity =
-                    self.spreads[&key].remaining_capacity(&self.workers, shape, most - granted);
-                let Some(count) = self.tasks_before_held(head, ordinal, capacity) else {
-                    break;
-                };
-                count
-            } else {
-                1
-            };
-            let spread = self.spreads.get_mut(&key).expect("it was made");
-            let mut near = spread.of_holders(&self.workers, requirements, &holders.held_mib);
-            let mut shares =
-                near.take(&mut self.workers, requirements, shape, wanted as usize, &[]);
-            if shares.is_empty() {
-                shares = spread.take(&mut self.workers, requirements, shape, wanted as usize, &[]);
-            }
-            let count = self.hand_out(head, &shares, alternative, false);
+            let allotments = self.take_near(head, alternative, &task.holders, wanted as usize);
+            let count = self.hand_out(head, &allotments, alternative, GrantKind::Now);
             granted += count;
             if count < wanted {
                 break;
@@ -59,27 +49,70 @@ impl<'s> Planner<'s> {
         granted
     }
 
+    /// The number of tasks from `first` on, up to `most`, that can be placed together because they have the same holders.
+    /// `None` if inputs make no difference to the tasks that still fit.
+    fn tasks_placed_alike(
+        &mut self,
+        head: &Head<'s>,
+        alternative: usize,
+        first: &LocatedTask,
+        most: u64,
+    ) -> Option<u64> {
+        if first.holders.of_all_tasks {
+            return Some(most);
+        }
+        if !first.holders.held_mib.is_empty() {
+            return Some(1);
+        }
+
+        // Tasks whose inputs nobody holds are placed together, as those without inputs are.
+        let shape = &head.requirements().shapes[alternative];
+        let spread = &self.spreads[&SpreadKey::new(head, alternative)];
+        let fitting = spread.remaining_capacity(&self.workers, shape, most);
+        self.tasks_before_held(head, first.ordinal, fitting)
+    }
+
+    /// Takes capacity for up to `wanted` tasks on the holders of their inputs, or on other workers if no holder has any.
+    fn take_near(
+        &mut self,
+        head: &Head<'s>,
+        alternative: usize,
+        holders: &Holders,
+        wanted: usize,
+    ) -> Vec<Allotment> {
+        let requirements = head.requirements();
+        let shape = &requirements.shapes[alternative];
+        let key = SpreadKey::new(head, alternative);
+        let spread = self.spreads.get_mut(&key).expect("it was made");
+
+        let mut near = spread.of_holders(&self.workers, requirements, &holders.held_mib);
+        let allotments = near.take(&mut self.workers, requirements, shape, wanted, &[]);
+        if !allotments.is_empty() {
+            return allotments;
+        }
+
+        spread.take(&mut self.workers, requirements, shape, wanted, &[])
+    }
+
     /// Counts queued tasks from `ordinal` up to one whose inputs a worker holds, if that is among the first `most`.
     fn tasks_before_held(&mut self, head: &Head, mut ordinal: u32, most: u64) -> Option<u64> {
         for count in 1..most {
-            let (next, holders) = self.holders_from(head, ordinal + 1)?;
-            if !holders.held_mib.is_empty() {
+            let next = self.locate_from(head, ordinal + 1)?;
+            if !next.holders.held_mib.is_empty() {
                 return Some(count);
             }
-            ordinal = next;
+            ordinal = next.ordinal;
         }
         None
     }
 
-    /// The first queued task at or above `from`, and the holders of its inputs.
-    fn holders_from(&mut self, head: &Head, from: u32) -> Option<(u32, Holders)> {
+    /// The first queued task at or above `from`, with the holders of its inputs.
+    fn locate_from(&mut self, head: &Head, from: u32) -> Option<LocatedTask> {
         let ordinal = self.queued_from(head, from)?;
-        let job = self.job(head.job_id());
-        Some((
-            ordinal,
-            self.locality
-                .as_deref_mut()?
-                .holders(head.job_id(), job.text.spec(), ordinal)?,
-        ))
+        let spec = self.job(head.job_id()).text.spec();
+
+        let locality = self.locality.as_deref_mut()?;
+        let holders = locality.holders(head.job_id(), spec, ordinal)?;
+        Some(LocatedTask { ordinal, holders })
     }
 }

@@ -7,62 +7,82 @@ use proto::{internal::assign_publications::Assignment, v1::AttemptKey};
 use super::Planner;
 use crate::limits;
 
+/// What a worker must offer to publish a job's outputs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PublisherNeeds<'s> {
+    /// The worker must serve this queue, because it decides whether the task has succeeded, and acts for its owner.
+    queue: &'s str,
+    /// The outputs go to the grid's place for results, where an older worker would fail to publish them.
+    results_label: bool,
+}
+
 impl Planner<'_> {
-    /// Assigns publications whose session ended to the `heard` sessions, round-robin. Publications need no capacity; a
-    /// draining worker gets them only if there is no other worker.
-    pub(super) fn publications(&self, heard: &BTreeSet<u64>) -> Vec<Assignment> {
-        let mut turns = BTreeMap::new();
-        let assign = |(job_id, ordinal): &(u64, u32)| {
-            let job = self.state.jobs.get(*job_id)?;
-            let attempt = AttemptKey {
-                job_id: *job_id,
-                ordinal: *ordinal,
-                attempt: job.records.get(ordinal)?.attempt,
+    /// Assigns publications whose session ended to the `heard` sessions, round-robin. Publications need no capacity.
+    pub(super) fn assign_publications(&self, heard: &BTreeSet<u64>) -> Vec<Assignment> {
+        let mut assignments = Vec::new();
+        let mut rotations = BTreeMap::new();
+
+        for &(job_id, ordinal) in &self.state.indexes.orphans {
+            let Some(job) = self.state.jobs.get(job_id) else {
+                continue;
             };
-            let needs = (
-                &*job.settings.queue,
-                self.state.needs_results_label(*job_id),
-            );
-            let sessions = turns
+            let Some(record) = job.records.get(&ordinal) else {
+                continue;
+            };
+
+            let needs = PublisherNeeds {
+                queue: &job.settings.queue,
+                results_label: self.state.needs_results_label(job_id),
+            };
+            let rotation = rotations
                 .entry(needs)
                 .or_insert_with(|| self.publishers(needs, heard).into_iter().cycle());
-            Some(Assignment {
+            let Some(session) = rotation.next() else {
+                continue;
+            };
+
+            let attempt = AttemptKey {
+                job_id,
+                ordinal,
+                attempt: record.attempt,
+            };
+            assignments.push(Assignment {
                 attempt: Some(attempt),
-                session: sessions.next()?,
-            })
-        };
-        self.state
-            .indexes
-            .orphans
-            .iter()
-            .filter_map(assign)
-            .take(limits::GRANTS_IN_AN_ENTRY)
-            .collect()
+                session,
+            });
+            if assignments.len() == limits::GRANTS_IN_AN_ENTRY {
+                break;
+            }
+        }
+        assignments
     }
 
-    /// The sessions that may publish for a queue. A publisher decides whether the task has succeeded, and acts for its owner.
-    fn publishers(&self, (queue, needs_label): (&str, bool), heard: &BTreeSet<u64>) -> Vec<u64> {
-        // An older worker would fail a publication to the grid's place for results.
-        let serves = |id: &u64| {
-            self.state.sessions.get(id).is_some_and(|session| {
-                session.descriptor.serves(queue)
-                    && (!needs_label
-                        || session
-                            .descriptor
-                            .labels
-                            .contains_key(proto::results::LABEL))
-            })
-        };
-        let ready: Vec<u64> = self
+    /// The sessions that meet the needs. Those that accept no tasks, such as draining ones, count only if there is no other.
+    fn publishers(&self, needs: PublisherNeeds, heard: &BTreeSet<u64>) -> Vec<u64> {
+        let in_service: Vec<u64> = self
             .workers
             .iter()
             .map(|worker| worker.session)
-            .filter(serves)
+            .filter(|id| self.can_publish(*id, needs))
             .collect();
-        if ready.is_empty() {
-            heard.iter().copied().filter(serves).collect()
-        } else {
-            ready
+        if !in_service.is_empty() {
+            return in_service;
         }
+
+        heard
+            .iter()
+            .copied()
+            .filter(|id| self.can_publish(*id, needs))
+            .collect()
+    }
+
+    fn can_publish(&self, session_id: u64, needs: PublisherNeeds) -> bool {
+        let Some(session) = self.state.sessions.get(&session_id) else {
+            return false;
+        };
+
+        let descriptor = &session.descriptor;
+        descriptor.serves(needs.queue)
+            && (!needs.results_label || descriptor.labels.contains_key(proto::results::LABEL))
     }
 }

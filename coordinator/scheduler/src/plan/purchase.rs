@@ -13,8 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::internal::MachinePurpose;
 
+pub(super) use self::purpose::Purpose;
 use self::{basket::Basket, waiting::Waiting};
-use super::{Cursor, Planner, lanes::Head};
+use super::{
+    Cursor, Planner,
+    lanes::{Head, LaneTurn},
+};
 use crate::{
     State,
     resources::pools::{Clearing, PoolCapacity, Size},
@@ -60,54 +64,68 @@ impl State {
         now_ms: u64,
     ) -> Purchase {
         let sizes = self.sizes();
-        let booting = self.booting();
-        let most = sizes
+        let max_requests = sizes
             .iter()
-            .map(|size| supply_of(supplies, size).map_or(0, |at| supplies[at].most))
+            .map(|size| max_request(supplies, size))
             .collect();
-        let empty = Basket::new(&sizes, most, PoolCapacity::new(self, held));
-        let planner = Planner::filled(self, heard, &booting, std::iter::empty());
-        let Waiting {
-            kinds,
-            due,
-            backlog,
-            waited_ms,
-        } = Waiting::find(planner, &sizes, &empty.capacities(), now_ms);
+        let empty_basket = Basket::new(&sizes, max_requests, PoolCapacity::new(self, held));
 
-        // Large tasks first give the best packing, but scarce room must go to the tasks in their turn.
-        let mut basket = empty.clone();
+        let booting = self.booting();
+        let planner = Planner::filled(self, heard, &booting, std::iter::empty());
+        let waiting = Waiting::find(planner, &sizes, &empty_basket.capacities(), now_ms);
+
+        // Large tasks first give the best packing, but scarce capacity must go to the tasks in their turn.
+        let mut basket = empty_basket.clone();
         let mut clearings = Vec::new();
-        if !basket.add_largest_first(&kinds, due.clone()) {
-            basket = empty;
+        let has_placed_all = basket.add_largest_first(&waiting.kinds, waiting.due.clone());
+        if !has_placed_all {
             let trusted: Vec<bool> = sizes
                 .iter()
-                .map(|size| supply_of(supplies, size).is_some_and(|at| !supplies[at].has_failed))
+                .map(|size| is_trusted(supplies, size))
                 .collect();
-            clearings = basket.add_in_turn(self, &kinds, due, &trusted, now_ms);
+            basket = empty_basket;
+            clearings = basket.add_in_turn(self, &waiting.kinds, waiting.due, &trusted, now_ms);
         }
-        let machines = std::mem::take(&mut basket.machines);
-        basket.add_largest_first(&kinds, backlog);
-        let supplied = |(size, purpose): (usize, MachinePurpose)| {
-            Some((supply_of(supplies, &sizes[size])?, purpose))
-        };
+
+        let mut machines = Vec::new();
+        for machine in basket.take_machines() {
+            if let Some(supply) = supply_of(supplies, &sizes[machine.size]) {
+                machines.push((supply, machine.purpose));
+            }
+        }
+
+        // The backlog gets the capacity that is left.
+        basket.add_largest_first(&waiting.kinds, waiting.backlog);
+        let deferred = basket
+            .take_machines()
+            .iter()
+            .filter_map(|machine| supply_of(supplies, &sizes[machine.size]))
+            .collect();
+
         Purchase {
-            machines: machines.into_iter().filter_map(supplied).collect(),
-            deferred: basket
-                .machines
-                .into_iter()
-                .filter_map(supplied)
-                .map(|(supply, _)| supply)
-                .collect(),
+            machines,
+            deferred,
             clearings,
-            waited_ms,
+            waited_ms: waiting.waited_ms,
         }
     }
 }
 
+/// The position of a size's supply.
 fn supply_of(supplies: &[Supply], size: &Size) -> Option<usize> {
     supplies
         .iter()
         .position(|supply| supply.pool == size.name && *supply.group == *size.group.name)
+}
+
+/// The most machines of a size to request now; 0 without a supply.
+fn max_request(supplies: &[Supply], size: &Size) -> u32 {
+    supply_of(supplies, size).map_or(0, |at| supplies[at].most)
+}
+
+/// Whether a size has a supply in which no start has failed lately.
+fn is_trusted(supplies: &[Supply], size: &Size) -> bool {
+    supply_of(supplies, size).is_some_and(|at| !supplies[at].has_failed)
 }
 
 impl<'s> Planner<'s> {
@@ -116,18 +134,22 @@ impl<'s> Planner<'s> {
     fn walk(&mut self, mut take: impl FnMut(&mut Self, &Head<'s>, u64) -> u64) {
         let mut lanes = self.lanes(&Cursor::default());
         for _ in 0..WALK_STEPS {
-            let Some((mut lane, quota)) = lanes.first(self) else {
+            let Some(LaneTurn {
+                mut lane,
+                max_tasks,
+            }) = lanes.next_turn(self)
+            else {
                 return;
             };
             let Some(head) = lane.pop() else { continue };
-            let offered = u64::from(self.pending(&head)).min(quota);
-            if head.bucket.requirements.nodes == 0
-                && (offered == 0 || take(self, &head, offered) == offered)
-            {
-                if self.pending(&head) > 0 {
-                    lane.push(head)
-                } else {
-                    lane.push_next(self.state, &head)
+
+            if !head.is_multi_node() {
+                let offered = u64::from(self.pending(&head)).min(max_tasks);
+                let took_all = offered == 0 || take(self, &head, offered) == offered;
+                if took_all && self.pending(&head) > 0 {
+                    lane.push(head);
+                } else if took_all {
+                    lane.push_next(self.state, &head);
                 }
             }
             lanes.put_back(lane, self);

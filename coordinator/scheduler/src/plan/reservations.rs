@@ -18,15 +18,16 @@ use std::{
 
 use proto::internal::{Reservation, command::Command};
 
-pub(super) use self::access::Contender;
 pub(crate) use self::access::{Barrier, Barriers};
+pub(super) use self::access::{Contender, ReservationScope};
+pub(super) use self::allowance::UNLIMITED;
 use self::{
     allowance::Stage,
     choice::Choice,
-    start::{Clock, Start},
+    start::{Clock, NO_TIME_LIMIT, Start},
 };
-use super::{Planner, lanes::Head, worker::ReservedCapacity};
-use crate::{limits, resources::requirements::Requirements};
+use super::{Planner, gangs::Site, grants::Allotment, lanes::Head, worker::ReservedCapacity};
+use crate::{limits, resources::requirements::Requirements, state::indexes::Indexes};
 
 /// A reservation as one plan sees it.
 #[derive(Debug)]
@@ -49,15 +50,30 @@ impl PlannedReservation<'_> {
 
     /// Whether a task may use the room until the start, judging by its time limit.
     pub fn backfills(&self, requirements: &Requirements) -> bool {
-        match requirements.time_limit_ms {
-            0 => !self.is_near(),
-            limit_ms => self.clock.now_ms.saturating_add(limit_ms) <= self.choice.start.backfill_ms,
+        if requirements.time_limit_ms == NO_TIME_LIMIT {
+            return !self.is_near();
         }
+
+        let end_ms = self.clock.now_ms.saturating_add(requirements.time_limit_ms);
+        end_ms <= self.choice.start.backfill_ms
     }
 
     /// Notes that another task wants the room.
     pub fn contest(&self) {
         self.matters.set(true);
+    }
+
+    /// The reservation as the log stores it.
+    fn to_stored(&self) -> Reservation {
+        let site = self.choice.site_name().unwrap_or_default();
+        Reservation {
+            job_id: self.holder.job,
+            grown: self.grown,
+            since_ms: self.clock.since_ms,
+            sessions: self.choice.sessions.clone(),
+            pool: site.pool.to_owned(),
+            zone: site.zone.to_owned(),
+        }
     }
 }
 
@@ -67,7 +83,7 @@ pub(super) struct Reserving<'s> {
     /// Of two with the same standing, the earlier has precedence.
     pub held: Vec<Rc<PlannedReservation<'s>>>,
     /// The requirements of the jobs that this plan has left waiting for workers so far.
-    pub passed: Vec<&'s Requirements>,
+    pub left_waiting: Vec<&'s Requirements>,
     /// By queue: the jobs for which this plan has found or sought a reservation.
     tried: BTreeMap<&'s str, usize>,
     /// Whether a queued task could overtake a job with these requirements.
@@ -82,57 +98,46 @@ impl<'s> Planner<'s> {
     /// Loads the claims and the reservations whose jobs still wait.
     pub(super) fn take_up_reservations(&mut self) {
         let state = self.state;
-        let steps = self.steps_left;
+        let budget = self.steps_left;
+
         self.take_up_claims();
-        let mut stored = state.reservations().into_owned();
-        stored.sort_by_cached_key(|one| state.by_standing(one.job_id));
-        for one in stored.iter().take(limits::RESERVATIONS) {
-            if let Some(held) = self.renew(one) {
-                self.hold(held);
+
+        let mut all_stored = state.reservations().into_owned();
+        all_stored.sort_by_cached_key(|stored| state.by_standing(stored.job_id));
+        for stored in all_stored.iter().take(limits::RESERVATIONS) {
+            if let Some(reservation) = self.renew(stored) {
+                self.hold(reservation);
             }
         }
 
         // Every plan does this, so it must leave the budget for progress.
-        self.steps_left = steps;
+        self.steps_left = budget;
     }
 
+    /// Applies the rule again to a stored reservation. `None` if the reservation ends.
     fn renew(&mut self, stored: &Reservation) -> Option<PlannedReservation<'s>> {
-        let id = stored.job_id;
         let job = self.state.jobs.get(stored.job_id)?;
         let restarts = job.gang().is_some() && job.awaits_nodes();
-        let head = self
-            .head_of(id, stored.grown)
-            .filter(|head| self.is_open(head.bucket) && self.pending(head) > 0);
-        let holder = self.contender(
-            id,
-            if restarts {
-                &job.settings.requirements
-            } else {
-                &head?.bucket.requirements
-            },
-        );
-        let clock = self.clock(&holder, stored.since_ms);
-        // The nodes of an attempt that is being stopped still count against the limits.
-        let stage = if restarts {
-            Stage::Restart
+
+        let (holder, stage) = if restarts {
+            // The nodes of an attempt that is being stopped still count against the limits.
+            let holder = self.contender(stored.job_id, &job.settings.requirements);
+            (holder, Stage::Restart)
         } else {
-            self.stage(&holder)?
+            let head = self.waiting_head(stored)?;
+            let holder = self.contender(stored.job_id, head.requirements());
+            (holder, self.stage(&holder)?)
         };
+
+        let clock = self.clock(&holder, stored.since_ms);
         let choice = match stage {
             Stage::Restart => self.stay(&holder, &clock, stored),
-            Stage::Workers
-                if self.reserving.is_resumed
-                    || stored.sessions.iter().any(|id| self.is_reconnecting(*id)) =>
-            {
-                self.stay(&holder, &clock, stored)
+            Stage::Quota | Stage::Queue | Stage::Licenses => {
+                Choice::without_workers(self.start_within_limits(&holder, stage, &clock))
             }
-            Stage::Workers => {
-                let sites = self.sites_for(&holder, Some(stored));
-                self.choose(&holder, &clock, &sites, Some(stored))
-                    .or_else(|| self.interim(&holder, &clock, stored))?
-            }
-            _ => Choice::at(self.start_within_limits(&holder, stage, &clock)),
+            Stage::Workers => self.choose_again(&holder, &clock, stored)?,
         };
+
         Some(PlannedReservation {
             holder,
             choice,
@@ -140,28 +145,75 @@ impl<'s> Planner<'s> {
             clock,
             stage,
             is_stored: true,
-            matters: true.into(),
+            matters: Cell::new(true),
         })
     }
 
-    /// The reservation of a job that has no room to choose from for the moment.
-    fn interim(&self, holder: &Contender, clock: &Clock, stored: &Reservation) -> Option<Choice> {
-        if stored.sessions.is_empty() && stored.pool.is_empty() {
-            // The job has got its part of a limit, and keeps it while its machine boots.
-            return self
-                .state
-                .pool_that_grows_for(self.job(holder.job))
-                .map(|_| Choice::at(clock.end(clock.now_ms, 0)));
+    /// The head for which a reservation was made, if it still has a task that this plan may grant.
+    fn waiting_head(&self, stored: &Reservation) -> Option<Head<'s>> {
+        let head = self.head_of(stored.job_id, stored.grown)?;
+        if !self.is_open(head.bucket) || self.pending(&head) == 0 {
+            return None;
         }
-        let is_silent = |id| {
-            self.state
-                .sessions
-                .get(id)
-                .is_some_and(|session| session.silent_since_ms.is_some())
-        };
+        Some(head)
+    }
+
+    /// The workers of a stored reservation in this plan: the same ones, or others on which the job starts sooner.
+    fn choose_again(
+        &mut self,
+        holder: &Contender<'s>,
+        clock: &Clock,
+        stored: &Reservation,
+    ) -> Option<Choice> {
+        let must_stay =
+            self.reserving.is_resumed || stored.sessions.iter().any(|id| self.is_reconnecting(*id));
+        if must_stay {
+            return Some(self.stay(holder, clock, stored));
+        }
+
+        let sites = self.sites_for(holder, Some(stored));
+        self.choose(holder, clock, &sites, Some(stored))
+            .or_else(|| self.interim_choice(holder, clock, stored))
+    }
+
+    /// Keeps the reservation of a job that has no workers to choose from, if that may soon change.
+    fn interim_choice(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+        stored: &Reservation,
+    ) -> Option<Choice> {
+        let is_of_limit = stored.sessions.is_empty() && stored.pool.is_empty();
+        if is_of_limit {
+            // The job has got its part of a limit, and keeps it while its machine boots.
+            if !self.pool_grows_for(holder) {
+                return None;
+            }
+            return Some(Choice::without_workers(
+                clock.end(clock.now_ms, NO_TIME_LIMIT),
+            ));
+        }
+
+        // A silent worker may come back, so a multi-node job keeps the workers that it has gathered.
+        if !holder.is_multi_node() || !stored.sessions.iter().any(|id| self.is_silent(*id)) {
+            return None;
+        }
+
         let mut choice = self.stay(holder, clock, stored);
-        (choice.start, choice.awaits_tasks) = (Start::UNKNOWN, true);
-        (holder.requirements.nodes > 0 && stored.sessions.iter().any(is_silent)).then_some(choice)
+        choice.start = Start::UNKNOWN;
+        choice.awaits_tasks = true;
+        Some(choice)
+    }
+
+    fn pool_grows_for(&self, holder: &Contender) -> bool {
+        self.state
+            .pool_that_grows_for(self.job(holder.job))
+            .is_some()
+    }
+
+    fn is_silent(&self, session_id: u64) -> bool {
+        let session = self.state.sessions.get(&session_id);
+        session.is_some_and(|session| session.silent_since_ms.is_some())
     }
 
     /// Whether a worker in service is missing from this plan but not silent yet, as after a failover.
@@ -178,108 +230,69 @@ impl<'s> Planner<'s> {
             .find(|held| held.holder.job == job)
     }
 
-    /// Reserves room for a job that can't start, if its turn has come. Returns whether it now has an expected start.
+    /// Reserves capacity for a job that can't start, if its turn has come. Returns whether it now has an expected start.
     pub(super) fn reserve(&mut self, head: &Head<'s>) -> bool {
-        let holder = self.contender(head.job_id(), &head.bucket.requirements);
+        let holder = self.contender(head.job_id(), head.requirements());
         if self.reservation_of(holder.job).is_some() {
             self.count_try(&holder);
-        } else if let Some(held) = self.begin(holder, head.grown) {
-            self.overtake(&held);
-            self.hold(held);
+        } else if let Some(new) = self.new_reservation(holder, head.grown) {
+            self.overtake(&new);
+            self.hold(new);
         }
-        let is_known = self
-            .reservation_of(holder.job)
-            .map(|held| held.choice.start.is_known());
-        if is_known.unwrap_or(holder.requirements.nodes == 0)
-            && self.stage(&holder) == Some(Stage::Workers)
+
+        let reservation = self.reservation_of(holder.job);
+        let has_expected_start = reservation.is_some_and(|own| own.choice.start.is_known());
+        let is_unreserved_task = reservation.is_none() && !holder.is_multi_node();
+        if (has_expected_start || is_unreserved_task) && self.stage(&holder) == Some(Stage::Workers)
         {
-            self.reserving.passed.push(holder.requirements);
+            self.reserving.left_waiting.push(holder.requirements);
         }
-        is_known == Some(true)
+        has_expected_start
     }
 
-    fn begin(
+    /// The reservation for a job that has none yet. `None` if it needs none, may have none, or there is nothing to reserve.
+    fn new_reservation(
         &mut self,
         holder: Contender<'s>,
         grown: Option<u32>,
     ) -> Option<PlannedReservation<'s>> {
-        let has_launch = holder.requirements.nodes > 0 && self.launches().contains_key(&holder.job);
-        let is_earlier = |held: &&Rc<PlannedReservation>| {
-            !has_launch && self.state.stands_before(held.holder.job, holder.job)
+        // A job for which machines were started doesn't defer to the other jobs of its queue.
+        let has_launch = holder.is_multi_node() && self.launch_site(holder.job).is_some();
+        let earlier = if has_launch {
+            Vec::new()
+        } else {
+            self.earlier_in_queue(&holder)
         };
-        let earlier: Vec<Rc<PlannedReservation>> = self
-            .reserving
-            .held
-            .iter()
-            .filter(is_earlier)
-            .cloned()
-            .collect();
-        let tried = self
-            .reserving
-            .tried
-            .get(holder.queue())
-            .copied()
-            .unwrap_or_default();
-        let ahead = self
-            .reserving
-            .held
-            .iter()
-            .filter(|held| held.holder.standing >= holder.standing)
-            .count();
-        if (tried.max(earlier.len()) >= limits::RESERVATIONS_OF_A_QUEUE && !has_launch)
-            || ahead >= limits::RESERVATIONS
+        let is_queue_at_limit = !has_launch && self.queue_has_reserved_enough(&holder, &earlier);
+        if is_queue_at_limit || self.grid_has_reserved_enough(&holder) {
+            return None;
+        }
+
+        let stage = self.stage(&holder)?;
+        if !self.could_be_overtaken(&holder, stage) {
+            return None;
+        }
+
+        let sites = self.sites_to_reserve(&holder, stage, &earlier)?;
+        self.count_try(&holder);
+
+        let clock = self.clock(&holder, self.state.time_ms);
+        let choice = if stage == Stage::Workers {
+            self.choose(&holder, &clock, &sites, None)?
+        } else {
+            Choice::without_workers(self.start_within_limits(&holder, stage, &clock))
+        };
+
+        // Beside an earlier job of the queue whose start is known, only a near start is worth draining more workers.
+        if !clock.is_near(&choice.start) && shares_site_with_known_start(&choice, &sites, &earlier)
         {
             return None;
         }
-        let stage = self.stage(&holder)?;
-        let clock = self.clock(&holder, self.state.time_ms);
-        let is_needed = if stage == Stage::Workers {
-            self.is_passable(holder.requirements)
-        } else {
-            self.shares_limit(&holder, stage)
-        };
-        if !is_needed {
-            return None;
-        }
-        let mut sites = self.sites_for(&holder, None);
-        let may_boot = sites.is_empty()
-            && stage < Stage::Workers
-            && self
-                .state
-                .pool_that_grows_for(self.job(holder.job))
-                .is_some();
-        // Beside a reservation for an earlier job of the queue, a second one is only for a start that is much sooner.
-        sites.retain(|site| {
-            !earlier
-                .iter()
-                .any(|held| held.is_near() && held.choice.overlaps(site))
-        });
-        if sites.is_empty() && !may_boot {
-            return None;
-        }
-        self.count_try(&holder);
-        let choice = match stage {
-            Stage::Workers => self.choose(&holder, &clock, &sites, None)?,
-            _ => Choice::at(self.start_within_limits(&holder, stage, &clock)),
-        };
-        let site = sites.iter().find(|site| choice.overlaps(site));
-        let is_rival = |held: &Rc<PlannedReservation>| {
-            held.choice.start.is_known() && site.is_some_and(|site| held.choice.overlaps(site))
-        };
-        if !clock.is_near(&choice.start) && earlier.iter().any(is_rival) {
-            return None;
-        }
+
         // Pools act on the stored reservations, so the first multi-node job in line doesn't wait for a contest.
-        let is_wanted = |at: &usize| {
-            self.reserving.passed.iter().any(|requirements| {
-                requirements
-                    .shape_on(self.workers[*at].descriptor)
-                    .is_some()
-            })
-        };
-        let is_first = holder.requirements.nodes > 0
+        let is_first_gang = holder.is_multi_node()
             && stage == Stage::Workers
-            && !choice.workers.iter().any(|(at, _)| is_wanted(at));
+            && !self.is_wanted_by_waiting_job(&choice);
         Some(PlannedReservation {
             holder,
             choice,
@@ -287,7 +300,87 @@ impl<'s> Planner<'s> {
             clock,
             stage,
             is_stored: false,
-            matters: (has_launch || is_first).into(),
+            matters: Cell::new(has_launch || is_first_gang),
+        })
+    }
+
+    /// The reservations of the jobs that come before this one in its queue.
+    fn earlier_in_queue(&self, holder: &Contender) -> Vec<Rc<PlannedReservation<'s>>> {
+        self.reserving
+            .held
+            .iter()
+            .filter(|other| self.state.stands_before(other.holder.job, holder.job))
+            .cloned()
+            .collect()
+    }
+
+    /// Whether a job's queue has as many `earlier` reservations, or as many tries in this plan, as it may.
+    fn queue_has_reserved_enough(
+        &self,
+        holder: &Contender,
+        earlier: &[Rc<PlannedReservation>],
+    ) -> bool {
+        let tried = self
+            .reserving
+            .tried
+            .get(holder.queue())
+            .copied()
+            .unwrap_or_default();
+        tried.max(earlier.len()) >= limits::RESERVATIONS_OF_A_QUEUE
+    }
+
+    /// Whether jobs of at least this one's standing have all the reservations that there may be.
+    fn grid_has_reserved_enough(&self, holder: &Contender) -> bool {
+        let reservations = self.reserving.held.iter();
+        let ahead = reservations.filter(|other| other.holder.standing >= holder.standing);
+        ahead.count() >= limits::RESERVATIONS
+    }
+
+    /// Whether other queued tasks could take what a job waits for, bit by bit as it comes free.
+    fn could_be_overtaken(&mut self, holder: &Contender<'s>, stage: Stage) -> bool {
+        if stage != Stage::Workers {
+            return self.shares_limit(holder, stage);
+        }
+        if holder.is_multi_node() {
+            return true;
+        }
+
+        let requirements = holder.requirements;
+        let passable = self.reserving.passable.entry(requirements);
+        *passable.or_insert_with(|| has_smaller_task(&self.state.indexes, requirements))
+    }
+
+    /// The sites in which a job may reserve, or `None` if it is to reserve nothing. A job that waits for a limit needs no site
+    /// if a pool will start a machine for it.
+    fn sites_to_reserve(
+        &mut self,
+        holder: &Contender<'s>,
+        stage: Stage,
+        earlier: &[Rc<PlannedReservation>],
+    ) -> Option<Vec<Site<'s>>> {
+        let mut sites = self.sites_for(holder, None);
+        if sites.is_empty() && stage < Stage::Workers && self.pool_grows_for(holder) {
+            return Some(sites);
+        }
+
+        // A site in which an earlier job of the queue will start soon is left to that job.
+        sites.retain(|site| {
+            !earlier
+                .iter()
+                .any(|other| other.is_near() && other.choice.overlaps(site))
+        });
+        if sites.is_empty() {
+            return None;
+        }
+        Some(sites)
+    }
+
+    /// Whether a job that this plan has left waiting could run on one of the chosen workers.
+    fn is_wanted_by_waiting_job(&self, choice: &Choice) -> bool {
+        choice.positions().any(|position| {
+            let descriptor = self.workers[position].descriptor;
+            let mut waiting = self.reserving.left_waiting.iter();
+            waiting.any(|requirements| requirements.shape_on(descriptor).is_some())
         })
     }
 
@@ -295,101 +388,95 @@ impl<'s> Planner<'s> {
         *self.reserving.tried.entry(holder.queue()).or_default() += 1;
     }
 
-    /// Whether some queued task is smaller. Otherwise the first room that comes free is large enough.
-    fn is_passable(&mut self, requirements: &'s Requirements) -> bool {
-        let indexes = &self.state.indexes;
-        let mut shapes = indexes
-            .ready
-            .keys()
-            .chain(indexes.grown.keys())
-            .flat_map(|bucket| &bucket.requirements.shapes);
-        let has_smaller =
-            || shapes.any(|other| !requirements.shapes.iter().any(|shape| shape.fits(other)));
-        requirements.nodes > 0
-            || *self
-                .reserving
-                .passable
-                .entry(requirements)
-                .or_insert_with(has_smaller)
-    }
-
-    /// Releases what later jobs of the same queue have reserved on the workers of a new reservation.
+    /// Releases what later jobs of the same queue have reserved on the workers of a new reservation, if its start is known.
     fn overtake(&mut self, new: &PlannedReservation<'s>) {
-        let kept = new
+        if !new.choice.start.is_known() {
+            return;
+        }
+
+        let later_jobs: Vec<u64> = new
             .choice
-            .workers
-            .iter()
-            .flat_map(|(at, _)| &self.workers[*at].reserved);
-        let is_later = |job: &u64| {
-            new.choice.start.is_known() && self.state.stands_before(new.holder.job, *job)
-        };
-        for job in kept
-            .map(|kept| kept.reservation.holder.job)
-            .filter(is_later)
-            .collect::<Vec<_>>()
-        {
+            .positions()
+            .flat_map(|position| &self.workers[position].reserved)
+            .map(|reserved| reserved.reservation.holder.job)
+            .filter(|job| self.state.stands_before(new.holder.job, *job))
+            .collect();
+        for job in later_jobs {
             self.release(job);
             new.contest();
         }
     }
 
-    fn hold(&mut self, held: PlannedReservation<'s>) {
-        let held = Rc::new(held);
-        self.wake_at(held.choice.start.review_ms);
-        for &(at, shape) in &held.choice.workers {
-            let is_new = self.is_new_machine(&self.workers[at], &held);
-            self.workers[at].reserved.push(ReservedCapacity {
-                reservation: held.clone(),
-                shape,
-                is_new,
-            });
+    /// Puts a reservation into effect for the rest of the plan.
+    fn hold(&mut self, reservation: PlannedReservation<'s>) {
+        let reservation = Rc::new(reservation);
+        let choice = &reservation.choice;
+        self.wake_at(choice.start.review_ms);
+
+        for chosen in &choice.workers {
+            let is_new = self.is_new_machine(&self.workers[chosen.position], &reservation);
+            self.workers[chosen.position]
+                .reserved
+                .push(ReservedCapacity {
+                    reservation: reservation.clone(),
+                    shape: chosen.shape,
+                    is_new,
+                });
         }
-        let expected = self.expected();
-        for worker in self.workers[expected]
-            .iter_mut()
-            .filter(|worker| held.choice.keeps_places_of(&worker.descriptor.pool))
-        {
-            worker.reserved.push(ReservedCapacity {
-                reservation: held.clone(),
-                shape: worker.descriptor.capacity,
-                is_new: true,
-            });
+
+        // A machine that has yet to join would take one of the pool's places that the job counts on.
+        for position in self.expected() {
+            let worker = &mut self.workers[position];
+            if choice.keeps_places_of(&worker.descriptor.pool) {
+                worker.reserved.push(ReservedCapacity {
+                    reservation: reservation.clone(),
+                    shape: worker.descriptor.capacity,
+                    is_new: true,
+                });
+            }
         }
-        self.reserving.held.push(held.clone());
-        if held.choice.start.awaits_parent {
-            self.find_children(&held);
+
+        self.reserving.held.push(reservation.clone());
+        if choice.start.awaits_parent {
+            self.find_children(&reservation);
         }
     }
 
     /// Ends a job's reservation, if it has one.
     pub(super) fn release(&mut self, job: u64) {
-        for held in self
+        let released = self
             .reserving
             .held
-            .extract_if(.., |held| held.holder.job == job)
-        {
-            for (at, _) in &held.choice.workers {
-                self.workers[*at]
+            .extract_if(.., |held| held.holder.job == job);
+        for reservation in released {
+            for position in reservation.choice.positions() {
+                let worker = &mut self.workers[position];
+                worker
                     .reserved
-                    .retain(|kept| kept.reservation.holder.job != job);
+                    .retain(|reserved| reserved.reservation.holder.job != job);
             }
         }
     }
 
     /// Ends the reservation of a job that was granted tasks, unless its next task still waits for the reserved worker.
-    pub(super) fn note_start(&mut self, head: &Head<'s>, shares: &[(usize, usize)]) {
-        let Some(held) = self
-            .reservation_of(head.job_id())
-            .filter(|held| held.grown == head.grown)
-        else {
+    pub(super) fn note_start(&mut self, head: &Head<'s>, allotments: &[Allotment]) {
+        let Some(reservation) = self.reservation_of(head.job_id()) else {
             return;
         };
-        let is_used = held
-            .choice
-            .workers
-            .iter()
-            .all(|(at, _)| shares.iter().any(|(granted, _)| granted == at));
-        if is_used || self.pending(head) == 0 || self.stage(&held.holder) != Some(Stage::Workers) {
+        // The reservation is for another task of the job.
+        if reservation.grown != head.grown {
+            return;
+        }
+
+        let is_used = reservation.choice.positions().all(|position| {
+            allotments
+                .iter()
+                .any(|allotment| allotment.worker == position)
+        });
+        let still_waits = !is_used
+            && self.pending(head) > 0
+            && self.stage(&reservation.holder) == Some(Stage::Workers);
+        if !still_waits {
             self.release(head.job_id());
         }
     }
@@ -398,38 +485,57 @@ impl<'s> Planner<'s> {
     pub(super) fn reservation_changes(&self) -> Vec<Command> {
         let mut kept = Vec::new();
         let mut added = Vec::new();
-        for held in self
-            .reserving
-            .held
-            .iter()
-            .rev()
-            .filter(|held| held.matters.get())
-        {
-            // An earlier reservation on the same worker must be stored too, or it would lose its precedence.
-            for (at, _) in &held.choice.workers {
-                let earlier = self.workers[*at]
-                    .reserved
-                    .iter()
-                    .take_while(|kept| !Rc::ptr_eq(&kept.reservation, held));
-                earlier.for_each(|kept| kept.reservation.contest());
+
+        // The newest come first, because storing a reservation makes older ones matter.
+        for reservation in self.reserving.held.iter().rev() {
+            if !reservation.matters.get() {
+                continue;
             }
-            let (pool, zone) = held.choice.site.clone().unwrap_or_default();
-            let job_id = held.holder.job;
-            let sessions = held.choice.sessions.clone();
-            let one = Reservation {
-                job_id,
-                grown: held.grown,
-                since_ms: held.clock.since_ms,
-                sessions,
-                pool,
-                zone,
-            };
-            if held.is_stored {
-                kept.insert(0, one)
+            self.contest_older(reservation);
+
+            if reservation.is_stored {
+                kept.push(reservation.to_stored());
             } else {
-                added.insert(0, one)
+                added.push(reservation.to_stored());
             }
         }
+
+        kept.reverse();
+        added.reverse();
         self.state.commands_for(kept, added)
     }
+
+    /// Has the older reservations on the same workers stored too, or they would lose their precedence.
+    fn contest_older(&self, reservation: &Rc<PlannedReservation<'s>>) {
+        for position in reservation.choice.positions() {
+            for other in &self.workers[position].reserved {
+                if Rc::ptr_eq(&other.reservation, reservation) {
+                    break;
+                }
+                other.reservation.contest();
+            }
+        }
+    }
+}
+
+/// Whether some queued task needs less than every alternative of these requirements, in at least one resource. Otherwise the
+/// first capacity that comes free for any task is large enough.
+fn has_smaller_task(indexes: &Indexes, requirements: &Requirements) -> bool {
+    let buckets = indexes.ready.keys().chain(indexes.grown.keys());
+    let mut queued_shapes = buckets.flat_map(|bucket| &bucket.requirements.shapes);
+    queued_shapes.any(|queued| !requirements.shapes.iter().any(|shape| shape.fits(queued)))
+}
+
+/// Whether the site of a choice already has one of the `earlier` reservations, with a known start.
+fn shares_site_with_known_start(
+    choice: &Choice,
+    sites: &[Site],
+    earlier: &[Rc<PlannedReservation>],
+) -> bool {
+    let Some(site) = sites.iter().find(|site| choice.overlaps(site)) else {
+        return false;
+    };
+    earlier
+        .iter()
+        .any(|other| other.choice.start.is_known() && other.choice.overlaps(site))
 }

@@ -16,11 +16,12 @@ pub(super) struct Worker<'s> {
     pub free: Shape,
     /// The number of leases held ahead of need.
     pub ahead: usize,
+    /// The worker gets no grants ahead of need.
     pub sated: bool,
     pub leases: usize,
     pub lifetime: WorkerLifetime,
-    /// The job of the worker's last grant in this plan; 0: none.
-    pub granted: u64,
+    /// The job of the worker's last grant in this plan.
+    pub last_granted_job: Option<u64>,
     /// The reservations on this worker, oldest first.
     pub reserved: Vec<ReservedCapacity<'s>>,
 }
@@ -63,7 +64,7 @@ impl<'s> Worker<'s> {
             sated: false,
             leases: 0,
             lifetime: WorkerLifetime::Fixed,
-            granted: 0,
+            last_granted_job: None,
             reserved: Vec::new(),
         }
     }
@@ -78,8 +79,14 @@ impl<'s> Worker<'s> {
         }
     }
 
+    /// Takes the capacity for one task, which must be free.
+    pub fn lease(&mut self, shape: &Shape) {
+        self.free.subtract(shape);
+        self.leases += 1;
+    }
+
     /// The share of its cpus that is free.
-    pub fn share(&self) -> f64 {
+    pub fn free_share(&self) -> f64 {
         self.free.cpu_milli as f64 / self.descriptor.capacity.cpu_milli.max(1) as f64
     }
 
@@ -88,26 +95,43 @@ impl<'s> Worker<'s> {
         requirements.unmet(self.descriptor).is_none() && shape.fits(&self.descriptor.capacity)
     }
 
+    /// Whether the worker has joined or is outside of pools, and could run some alternative of the task if it were idle.
+    pub fn is_reservable_for(&self, requirements: &Requirements) -> bool {
+        self.lifetime != WorkerLifetime::Expected
+            && requirements.shape_on(self.descriptor).is_some()
+    }
+
     /// Whether a task without precedence may start on the worker now.
     pub fn fits(&self, requirements: &Requirements, shape: &Shape) -> bool {
         shape.fits(&self.free) && self.barrier(requirements, shape, |_| false).is_none()
     }
 
     /// The first reservation that keeps a task out: the task doesn't fit beside it, pass it or backfill it.
+    ///
+    /// Contests every reservation whose capacity the task needs and doesn't pass, so that it is stored: `explain` must know
+    /// those behind the first too.
     pub fn barrier(
         &self,
         requirements: &Requirements,
         shape: &Shape,
         passes: impl Fn(&PlannedReservation) -> bool,
     ) -> Option<&PlannedReservation<'s>> {
-        let mut wanted = self
-            .reserved
-            .iter()
-            .filter(|kept| !shape.fits(&self.free.less(&kept.shape)) && !passes(&kept.reservation));
-        // All are contested, and so stored: `explain` must know the one behind the first too.
-        wanted.clone().for_each(|kept| kept.reservation.contest());
-        wanted
-            .find(|kept| !kept.admits(requirements))
-            .map(|kept| &*kept.reservation)
+        let mut first = None;
+        for reserved in &self.reserved {
+            if self.fits_beside(shape, reserved) || passes(&reserved.reservation) {
+                continue;
+            }
+
+            reserved.reservation.contest();
+            if first.is_none() && !reserved.admits(requirements) {
+                first = Some(&*reserved.reservation);
+            }
+        }
+        first
+    }
+
+    /// Whether a task fits into the free capacity that a reservation leaves.
+    pub fn fits_beside(&self, shape: &Shape, reserved: &ReservedCapacity) -> bool {
+        shape.fits(&self.free.less(&reserved.shape))
     }
 }

@@ -6,378 +6,564 @@ use std::{
 };
 
 use super::{
-    GangDemand, JOBS, Offer, WantedLaunch,
-    sources::{Host, Source},
+    GangDemand, JOBS, WantedLaunch,
+    sources::{Host, Source, booting_hosts},
 };
 use crate::{
+    State,
     job::Job,
-    plan::{Planner, lanes::Head, reservations::Contender},
+    plan::{
+        Planner,
+        gangs::{SiteName, suits_node},
+        grants::{FIRST_ALTERNATIVE, GrantKind},
+        reservations::{Contender, PlannedReservation},
+    },
     resources::{
         pools::{Clearing, PoolCapacity, Size, avoided_pools},
-        requirements::Requirements,
+        session::Session,
     },
-    state::indexes::turn_of,
 };
 
-/// A zone that has failed is tried last for this number of boot times after its back-off.
-const ZONE_PENALTY_BOOTS: u64 = 8;
+pub(super) struct Survey<'s> {
+    planner: Planner<'s>,
+    sources: &'s [Source<'s>],
+    /// The planner's workers, at the same positions, and then the booting machines.
+    hosts: Vec<Host<'s>>,
+    now_ms: u64,
+    /// Jobs for which tasks are being evicted. They count as placed.
+    claimants: BTreeSet<u64>,
+    sizes: Vec<Size<'s>>,
+    /// The capacity that no earlier job needs.
+    capacity: PoolCapacity<'s>,
+    /// Pools that already free places for a job.
+    rearranged_pools: BTreeSet<&'s str>,
+    demand: GangDemand,
+}
+
+/// A zone of a pool. Without a zone, it stands for the booting machines whose zone the fleet chooses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PoolZone<'s> {
+    pool: &'s str,
+    zone: Option<&'s str>,
+}
+
+impl<'s> PoolZone<'s> {
+    fn site(&self) -> Option<SiteName<'s>> {
+        Some(SiteName {
+            pool: self.pool,
+            zone: self.zone?,
+        })
+    }
+}
 
 /// The hosts of one zone that suit a job.
 #[derive(Default)]
-struct Candidates {
-    /// Positions of the hosts with room for a node.
+struct SuitedHosts {
+    /// Positions of the hosts with capacity for a node.
     free: Vec<usize>,
     /// The number of hosts, busy ones included.
     all: u32,
 }
 
-type Zones<'s> = BTreeMap<(&'s str, Option<&'s str>), Candidates>;
+type HostsByZone<'s> = BTreeMap<PoolZone<'s>, SuitedHosts>;
 
-pub(super) struct Survey<'s> {
-    pub planner: Planner<'s>,
-    pub sources: &'s [Source<'s>],
-    pub hosts: Vec<Host<'s>>,
-    pub now_ms: u64,
-    /// Jobs for which tasks are being evicted. They count as placed.
-    pub claimants: BTreeSet<u64>,
-    pub sizes: Vec<Size<'s>>,
-    /// The room that no earlier job needs.
-    pub capacity: PoolCapacity<'s>,
-    /// Pools that already make room for a job.
-    pub clearing: BTreeSet<&'s str>,
-    pub demand: GangDemand,
+/// A source that could start the machines that a job lacks in its zone.
+struct LaunchOption<'s> {
+    source: &'s Source<'s>,
+    hosts: SuitedHosts,
+    /// The number of nodes without a free host.
+    missing: u32,
 }
 
-/// The candidates of a zone, with the pool's booting machines whose zone is open.
-fn within(zones: &Zones, pool: &str, zone: Option<&str>) -> Candidates {
-    let keys = BTreeSet::from([zone, None]);
-    let parts = || {
-        zones
-            .iter()
-            .filter(|((of, zone), _)| *of == pool && keys.contains(zone))
-            .rev()
-            .map(|(_, part)| part)
-    };
-    Candidates {
-        free: parts().flat_map(|part| &part.free).copied().collect(),
-        all: parts().map(|part| part.all).sum(),
+impl LaunchOption<'_> {
+    /// The number of machines to request: all that are missing, or one that reveals the size of its group.
+    fn machines(&self) -> u32 {
+        if self.source.group.machine.is_some() {
+            self.missing
+        } else {
+            1
+        }
     }
+}
+
+/// The order in which options are tried. The first is the least.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct OptionRank {
+    doubted_until_ms: u64,
+    /// The pool isn't that of the job's launch or reservation.
+    is_away: bool,
+    offer_rank: usize,
+    free_hosts: Reverse<usize>,
+    all_hosts: Reverse<u32>,
+}
+
+/// The jobs from which a pool's capacity is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HeldFrom {
+    LaterGangs,
+    LaterGangsAndTasks,
+}
+
+/// A machine that could give up its place. One whose worker is lost sorts first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SpareMachine<'s> {
+    session: Option<u64>,
+    name: &'s str,
 }
 
 impl<'s> Survey<'s> {
-    pub(super) fn serve(&mut self, id: u64, job: &'s Job) {
-        let state = self.planner.state;
-        let requirements = &*job.settings.requirements;
-        let bucket = state.indexes.bucket(&job.settings);
-        let nodes = requirements.nodes;
-        let contender = self.planner.contender(id, requirements);
-        // The nodes of an attempt that is being stopped still count against the limits.
-        let is_allowed = job.gang().is_some()
-            || self
-                .planner
-                .allowance_of(&contender, requirements.shape())
-                .0
-                >= u64::from(nodes);
-        if !is_allowed || !self.planner.is_open(&bucket) || self.claimants.contains(&id) {
+    pub fn new(
+        state: &'s State,
+        heard: &BTreeSet<u64>,
+        sources: &'s [Source<'s>],
+        now_ms: u64,
+    ) -> Self {
+        let mut planner = Planner::new(state, heard, 0);
+        planner.take_up_reservations();
+
+        let workers = planner.workers.iter().map(Host::of_worker);
+        let hosts = workers.chain(booting_hosts(sources)).collect();
+
+        let claims = state.sessions.values().flat_map(|session| &session.claims);
+        let claimants = claims.map(|claim| claim.job).collect();
+
+        Self {
+            planner,
+            sources,
+            hosts,
+            now_ms,
+            claimants,
+            sizes: state.sizes(),
+            capacity: state.pool_capacity(),
+            rearranged_pools: BTreeSet::new(),
+            demand: GangDemand::default(),
+        }
+    }
+
+    pub fn host_count(&self) -> usize {
+        self.hosts.len()
+    }
+
+    pub fn into_demand(self) -> GangDemand {
+        self.demand
+    }
+
+    /// Finds a job's nodes in the first way that works: on free hosts, with a launch, by draining machines under a shared limit,
+    /// or by replacing idle machines of a full pool.
+    pub fn serve(&mut self, id: u64, job: &'s Job) {
+        let contender = self.planner.contender(id, &job.settings.requirements);
+        if !self.lacks_only_nodes(&contender, job) {
             return;
         }
-        let held = self.planner.reservation_of(id).cloned();
-        let choice = held.as_ref().map(|held| &held.choice);
-        let survivors = choice
-            .filter(|_| job.gang().is_some())
-            .map_or(&[][..], |choice| &choice.sessions);
-        let zones = self.candidates(&contender, survivors);
-        let reserved = choice
-            .and_then(|choice| choice.site.as_ref())
-            .map(|(pool, zone)| (&**pool, &**zone));
-        // An idle machine isn't paid for until a start that is far off or unknown.
-        let awaited = held
+
+        let shared_reservation = self.planner.reservation_of(id).cloned();
+        let reservation = shared_reservation.as_deref();
+        let own_sessions = self.spare_reserved_sessions(reservation);
+        let reserved_site = reservation.and_then(|reservation| reservation.choice.site_name());
+        let home = SiteName::of_launch(self.planner.state, id).or(reserved_site);
+
+        let nodes = contender.requirements.nodes;
+        let by_zone = self.suited_hosts(&contender, survivors(job, reservation));
+        let zones = zones_from_home(&by_zone, home);
+        if let Some(hosts) = zones
             .iter()
-            .filter(|held| held.is_near())
-            .flat_map(|held| &held.choice.sessions);
-        let own: Vec<u64> = awaited
-            .copied()
-            .filter(|id| self.demand.spared.insert(*id))
-            .collect();
-        let home = state.launch_for(id).or(reserved);
-        let place = |&(pool, zone): &(&str, Option<&str>)| {
-            (
-                home != zone.map(|zone| (pool, zone)),
-                within(&zones, pool, zone),
-            )
-        };
-        let mut places: Vec<(bool, Candidates)> = zones.keys().map(place).collect();
-        places.sort_by_key(|(is_away, _)| *is_away);
-        if let Some((_, place)) = places
-            .iter()
-            .find(|(_, place)| place.free.len() >= nodes as usize)
+            .find_map(|zone| zone.free.get(..nodes as usize))
         {
-            return self.take(id, job, &place.free[..nodes as usize]);
-        }
-        let mut options = self.options(requirements, &zones, home);
-        options.retain(|(source, _)| {
-            self.planner
-                .keeper_of_places(&contender, &source.offer.pool)
-                .is_none()
-        });
-        if options.iter().any(|(source, _)| source.is_probing) {
+            self.take_hosts(&contender, hosts);
             return;
         }
-        for (source, place) in &options {
-            let missing = nodes - place.free.len() as u32;
-            let count = if source.group.machine.is_none() {
-                1
-            } else {
-                missing
-            };
-            let capacity = self
-                .capacity
-                .machines(&source.offer.pool, source.pool, source.group);
-            if missing <= capacity && count <= self.largest_launch(source) {
-                let yields = self.is_overtaken(&contender, source);
-                self.hold(source, missing, !yields);
-                let Offer { pool, group, .. } = source.offer.clone();
-                let zone = source.zone.to_owned();
-                self.demand.launches.push(WantedLaunch {
-                    job: id,
-                    pool,
-                    group,
-                    zone,
-                    count,
-                    yields,
-                });
-                return self.take(id, job, &place.free);
+
+        let options = self.launch_options(&contender, &by_zone, home);
+        // The next survey may know the size of that group.
+        if options.iter().any(|option| option.source.is_probing) {
+            return;
+        }
+        if let Some(option) = options.iter().find(|option| self.can_launch(option)) {
+            self.launch(&contender, option);
+            return;
+        }
+
+        let is_short_everywhere = zones.iter().all(|zone| zone.all < nodes);
+        if is_short_everywhere
+            && self.demand.drains.is_none()
+            && self.clear_limit(&contender, &options)
+        {
+            return;
+        }
+
+        // Without a reservation, a job waits for the machines that a zone has, if they are enough.
+        let may_choose_site = reserved_site.is_none() && is_short_everywhere;
+        let ready_site = reservation.and_then(site_if_ready);
+        for option in &options {
+            let may_use_site = may_choose_site || ready_site == Some(option.source.site());
+            if may_use_site && self.could_launch_after_replacing(&contender, option) {
+                self.replace_machines(&contender, option, &own_sessions);
+                return;
             }
         }
-        let is_short = places.iter().all(|(_, place)| place.all < nodes);
-        if is_short && self.demand.drains.is_none() && self.clear_limit(&contender, &options) {
-            return;
+    }
+
+    /// Whether a job's queue and limits let it start, and no tasks are being evicted for it.
+    fn lacks_only_nodes(&self, contender: &Contender, job: &Job) -> bool {
+        let requirements = contender.requirements;
+
+        // The nodes of an attempt that is being stopped still count against the limits.
+        if job.gang().is_none() {
+            let allowance = self.planner.allowance_of(contender, requirements.shape());
+            if allowance.tasks < u64::from(requirements.nodes) {
+                return false;
+            }
         }
-        // Without a reservation, a job waits for the machines that a zone has, if they are enough.
-        let may_move = reserved.is_none() && is_short;
-        let can_gather = |(source, place): &&(&Source, Candidates)| {
-            let is_ready = reserved == Some((&source.offer.pool, source.next.zone()))
-                && choice.is_some_and(|choice| !choice.awaits_tasks);
-            (is_ready || may_move)
-                && (source.pool.shared_limit.is_none()
-                    || nodes - place.free.len() as u32 > self.places(source))
-                && nodes - place.free.len() as u32 <= self.largest_launch(source)
-                && !self.is_overtaken(&contender, source)
-        };
-        if let Some((source, place)) = options.iter().find(can_gather) {
-            self.make_capacity((id, job), source, nodes - place.free.len() as u32, &own);
+
+        let bucket = self.planner.state.indexes.bucket(&job.settings);
+        self.planner.is_open(&bucket) && !self.claimants.contains(&contender.job)
+    }
+
+    /// Keeps the machines of a reservation from being stopped. Returns the sessions that no earlier job has spared.
+    fn spare_reserved_sessions(&mut self, reservation: Option<&PlannedReservation>) -> Vec<u64> {
+        let mut own_sessions = Vec::new();
+
+        // An idle machine isn't paid for until a start that is far off or unknown.
+        if let Some(reservation) = reservation
+            && reservation.is_near()
+        {
+            for &id in &reservation.choice.sessions {
+                if self.demand.spared.insert(id) {
+                    own_sessions.push(id);
+                }
+            }
         }
+        own_sessions
     }
 
     /// The hosts that suit a job. The `survivors` of its last attempt count as free.
-    fn candidates(&self, job: &Contender, survivors: &[u64]) -> Zones<'s> {
-        let mut zones = Zones::new();
-        let requirements = job.requirements;
-        for (position, host) in self
-            .hosts
-            .iter()
-            .enumerate()
-            .filter(|(_, host)| requirements.shape_on(host.descriptor).is_some())
-        {
-            let is_open =
-                self.planner.workers.get(position).is_none_or(|worker| {
-                    self.planner.has_capacity(job, worker, requirements.shape())
-                });
-            let is_free = (is_open && requirements.shape().fits(&host.free))
-                || host.session.is_some_and(|id| survivors.contains(&id));
-            let candidates = zones
-                .entry((host.descriptor.pool.as_str(), host.zone))
-                .or_default();
-            candidates.all += 1;
-            candidates.free.extend(is_free.then_some(position));
+    fn suited_hosts(&self, job: &Contender, survivors: &[u64]) -> HostsByZone<'s> {
+        let mut by_zone = HostsByZone::new();
+        for (position, host) in self.hosts.iter().enumerate() {
+            if job.requirements.shape_on(host.descriptor).is_none() {
+                continue;
+            }
+
+            let zone = PoolZone {
+                pool: &host.descriptor.pool,
+                zone: host.zone,
+            };
+            let suited = by_zone.entry(zone).or_default();
+            suited.all += 1;
+
+            let is_survivor = host.session.is_some_and(|id| survivors.contains(&id));
+            if self.has_capacity_for_node(job, position) || is_survivor {
+                suited.free.push(position);
+            }
         }
-        zones
+        by_zone
     }
 
-    /// The sources that suit a job, each with the hosts of its zone, in the order in which they are tried.
-    fn options(
+    /// Whether a host has capacity for a node beside the reservations on it, and beside the nodes of earlier jobs.
+    fn has_capacity_for_node(&self, job: &Contender, position: usize) -> bool {
+        let shape = job.requirements.shape();
+        if let Some(worker) = self.planner.workers.get(position)
+            && !self.planner.has_capacity(job, worker, shape)
+        {
+            return false;
+        }
+        shape.fits(&self.hosts[position].free)
+    }
+
+    /// The sources that may start machines for a job which no zone has enough free hosts for, in the order in which they are
+    /// tried.
+    fn launch_options(
         &self,
-        requirements: &Requirements,
-        zones: &Zones,
-        home: Option<(&str, &str)>,
-    ) -> Vec<(&'s Source<'s>, Candidates)> {
+        job: &Contender,
+        by_zone: &HostsByZone,
+        home: Option<SiteName>,
+    ) -> Vec<LaunchOption<'s>> {
+        let requirements = job.requirements;
         let avoided = avoided_pools(&self.sizes, requirements);
-        let sources = self.sources.iter().filter(|source| {
-            requirements.shape_on(&source.next).is_some() && !avoided.contains(&&*source.offer.pool)
-        });
-        let mut options: Vec<_> = sources
-            .map(|source| {
-                (
-                    source,
-                    within(zones, &source.offer.pool, Some(source.next.zone())),
-                )
-            })
-            .collect();
-        options.sort_by_cached_key(|(source, place)| {
-            let is_away = home.is_none_or(|(pool, _)| pool != source.offer.pool);
-            (
-                self.doubted_until_ms(source),
-                is_away,
-                source.rank,
-                Reverse((place.free.len(), place.all)),
-            )
+
+        let mut options = Vec::new();
+        for source in self.sources {
+            let SiteName { pool, zone } = source.site();
+            let may_grow = requirements.shape_on(&source.next).is_some()
+                && !avoided.contains(&pool)
+                && self.planner.keeper_of_places(job, pool).is_none();
+            if !may_grow {
+                continue;
+            }
+
+            let hosts = hosts_within(
+                by_zone,
+                PoolZone {
+                    pool,
+                    zone: Some(zone),
+                },
+            );
+            let missing = requirements.nodes - hosts.free.len() as u32;
+            options.push(LaunchOption {
+                source,
+                hosts,
+                missing,
+            });
+        }
+
+        options.sort_by_cached_key(|LaunchOption { source, hosts, .. }| OptionRank {
+            doubted_until_ms: source.doubted_until_ms(self.now_ms),
+            is_away: home.is_none_or(|home| home.pool != source.offer.pool),
+            offer_rank: source.rank,
+            free_hosts: Reverse(hosts.free.len()),
+            all_hosts: Reverse(hosts.all),
         });
         options
     }
 
+    /// Whether the pool has capacity for all missing machines, and no back-off bars the request.
+    fn can_launch(&self, option: &LaunchOption) -> bool {
+        let source = option.source;
+        let capacity = self
+            .capacity
+            .machines(&source.offer.pool, source.pool, source.group);
+        option.missing <= capacity && option.machines() <= source.largest_launch(self.now_ms)
+    }
+
+    /// Requests the machines of an option, and gives the job the free hosts of its zone.
+    fn launch(&mut self, job: &Contender, option: &LaunchOption<'s>) {
+        let source = option.source;
+        let yields = self.is_overtaken(job, source);
+        let held_from = if yields {
+            HeldFrom::LaterGangs
+        } else {
+            HeldFrom::LaterGangsAndTasks
+        };
+        self.hold(option, held_from);
+
+        self.demand.launches.push(WantedLaunch {
+            job: job.job,
+            pool: source.offer.pool.clone(),
+            group: source.offer.group.clone(),
+            zone: source.zone.to_owned(),
+            count: option.machines(),
+            yields,
+        });
+        self.take_hosts(job, &option.hosts.free);
+    }
+
     /// Whether an ordinary task that comes before a job could use a machine of a source.
     fn is_overtaken(&self, job: &Contender, source: &Source) -> bool {
-        let state = self.planner.state;
-        let lines = state.indexes.ready.iter().take(JOBS);
-        let lines = lines.filter(|(bucket, _)| {
-            bucket.requirements.nodes == 0 && bucket.requirements.shape_on(&source.next).is_some()
-        });
-        let mut heads = lines.filter_map(|(bucket, line)| Some((bucket, line.get_min()?.1)));
         let planner = &self.planner;
-        heads.any(|(bucket, id)| {
-            planner.is_open(bucket)
-                && planner.remaining_capacity(bucket, bucket.requirements.shape()) > 0
-                && planner.outranks(&planner.contender(id, &bucket.requirements), job)
-        })
+
+        for (bucket, line) in planner.state.indexes.ready.iter().take(JOBS) {
+            let requirements = &*bucket.requirements;
+            if requirements.nodes > 0 || requirements.shape_on(&source.next).is_none() {
+                continue;
+            }
+            let Some((_, first_job)) = line.get_min() else {
+                continue;
+            };
+
+            let may_start = planner.is_open(bucket)
+                && planner.remaining_capacity(bucket, requirements.shape()) > 0;
+            if may_start && planner.outranks(&planner.contender(first_job, requirements), job) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Gives hosts to a job that gets all its nodes, and counts these against the limits.
-    fn take(&mut self, id: u64, job: &'s Job, hosts: &[usize]) {
-        for position in hosts {
+    fn take_hosts(&mut self, job: &Contender, positions: &[usize]) {
+        for position in positions {
             let host = &mut self.hosts[*position];
-            host.free = host.free.less(job.settings.requirements.shape());
+            host.free = host.free.less(job.requirements.shape());
             self.demand.spared.extend(host.session);
         }
-        let indexes = &self.planner.state.indexes;
-        if let Some((bucket, _)) = indexes
-            .ready
-            .get_key_value(&indexes.bucket(&job.settings))
-            .filter(|_| job.ready())
-        {
-            let head = Head {
-                turn: turn_of(&job.settings, id),
-                grown: None,
-                bucket,
-            };
-            self.planner
-                .count_grants(&head, job.settings.nodes(), 0, false);
+
+        // A job that restarts has no head, and its nodes still count.
+        if let Some(head) = self.planner.head_of(job.job, None) {
+            self.planner.count_grants(
+                &head,
+                job.requirements.nodes,
+                FIRST_ALTERNATIVE,
+                GrantKind::Now,
+            );
         }
     }
 
-    /// Takes room in a pool from later multi-node jobs, and perhaps from ordinary tasks too.
-    fn hold(&mut self, source: &Source<'s>, machines: u32, from_tasks: bool) {
-        self.capacity
-            .take(&source.offer.pool, source.pool, source.group, machines);
-        *self
+    /// Takes a pool's capacity for the missing machines of an option.
+    fn hold(&mut self, option: &LaunchOption<'s>, held_from: HeldFrom) {
+        let source = option.source;
+        self.capacity.take(
+            &source.offer.pool,
+            source.pool,
+            source.group,
+            option.missing,
+        );
+
+        let held_from_tasks = self
             .demand
             .held
             .entry(source.offer.pool.clone())
-            .or_default() += if from_tasks { machines } else { 0 };
+            .or_default();
+        if held_from == HeldFrom::LaterGangsAndTasks {
+            *held_from_tasks += option.missing;
+        }
     }
 
-    /// Has machines drained for a job that only a shared limit keeps from its launch. Returns whether that makes enough room.
-    fn clear_limit(&mut self, job: &Contender, options: &[(&Source<'s>, Candidates)]) -> bool {
-        let missing = |place: &Candidates| job.requirements.nodes - place.free.len() as u32;
-        let open = options.iter().filter(|(source, place)| {
-            let largest = source.pool.largest_launch(
-                &source.offer.group,
-                source.zone,
-                self.now_ms.saturating_sub(Clearing::DISTRUST_MS),
-            );
-            source.pool.shared_limit.is_some() && missing(place) <= self.places(source).min(largest)
-        });
-        let smallest = open.min_by_key(|(source, _)| source.group.cpu_milli());
-        let Some((source, place)) = smallest.filter(|(source, _)| !self.is_overtaken(job, source))
+    /// Has machines drained for a job that only a shared limit keeps from its launch. Returns whether that frees enough.
+    fn clear_limit(&mut self, job: &Contender, options: &[LaunchOption<'s>]) -> bool {
+        let smallest = options
+            .iter()
+            .filter(|option| self.lacks_only_shared_limit(option))
+            .min_by_key(|option| option.source.group.cpu_milli());
+        let Some(option) = smallest else {
+            return false;
+        };
+        let source = option.source;
+        if self.is_overtaken(job, source) {
+            return false;
+        }
+
+        let free_hosts = option
+            .hosts
+            .free
+            .iter()
+            .map(|position| &self.hosts[*position]);
+        let spared: Vec<u64> = free_hosts.filter_map(|host| host.session).collect();
+        let need = (
+            source.pool,
+            source.group.cpu_milli() * u64::from(option.missing),
+        );
+        let state = self.planner.state;
+        let Some(drains) = state.clearing(job.job, need, &self.capacity, &spared, self.now_ms)
         else {
             return false;
         };
-        let spared: Vec<u64> = place
-            .free
-            .iter()
-            .filter_map(|at| self.hosts[*at].session)
-            .collect();
-        let need = (
-            source.pool,
-            source.group.cpu_milli() * u64::from(missing(place)),
-        );
-        self.demand.drains =
-            self.planner
-                .state
-                .clearing(job.job, need, &self.capacity, &spared, self.now_ms);
-        if self.demand.drains.is_some() {
-            self.hold(source, missing(place), true);
-        }
-        self.demand.drains.is_some()
+
+        self.demand.drains = Some(drains);
+        self.hold(option, HeldFrom::LaterGangsAndTasks);
+        true
     }
 
-    /// Frees the places of idle machines that a job can't use, if that makes enough. It has reserved the sessions in `own`.
-    fn make_capacity(
+    /// Whether an option's pool has a shared limit, enough places, and no recent failure of such a launch.
+    fn lacks_only_shared_limit(&self, option: &LaunchOption) -> bool {
+        let source = option.source;
+        let distrusted_since_ms = self.now_ms.saturating_sub(Clearing::DISTRUST_MS);
+
+        source.pool.shared_limit.is_some()
+            && option.missing <= self.places(source)
+            && option.missing <= source.largest_launch(distrusted_since_ms)
+    }
+
+    /// Whether an option could be launched if its pool had more free places, and no earlier task would take them.
+    fn could_launch_after_replacing(&self, job: &Contender, option: &LaunchOption) -> bool {
+        let source = option.source;
+        let has_enough_places = option.missing <= self.places(source);
+        if has_enough_places && source.pool.shared_limit.is_some() {
+            return false;
+        }
+
+        option.missing <= source.largest_launch(self.now_ms) && !self.is_overtaken(job, source)
+    }
+
+    /// Frees the places of idle machines that a job can't use, if that makes enough. Each pool does so for one job only.
+    fn replace_machines(
         &mut self,
-        (id, job): (u64, &Job),
-        source: &Source<'s>,
-        lacking: u32,
-        own: &[u64],
+        job: &Contender,
+        option: &LaunchOption<'s>,
+        own_sessions: &[u64],
     ) {
         let state = self.planner.state;
-        let mut coming = self.places(source);
-        let mut others = Vec::new();
+        let source = option.source;
+
+        let mut coming_places = self.places(source);
+        let mut spare_machines = Vec::new();
         for (name, machine) in &source.pool.machines {
-            match state
-                .session_on(name, machine)
-                .map(|id| (id, &state.sessions[&id]))
-            {
-                _ if machine.retired => coming += 1,
-                // A machine whose worker is lost goes first.
-                None => others.extend(machine.joined.then_some((None, name))),
-                Some((id, session)) => {
-                    let suits = session.accepts()
-                        && session.descriptor.zone() == source.next.zone()
-                        && job
-                            .settings
-                            .requirements
-                            .shape_on(&session.descriptor)
-                            .is_some();
-                    let is_spare = session.holds.leases.is_empty()
-                        && (own.contains(&id) || !self.demand.spared.contains(&id));
-                    others.extend(
-                        (is_spare && !suits && session.cordoned.is_none())
-                            .then_some((Some(id), name)),
-                    );
+            if machine.retired {
+                coming_places += 1;
+                continue;
+            }
+
+            let session = state.session_on(name, machine);
+            let is_spare = match session {
+                Some(id) => {
+                    let is_kept_for_other =
+                        self.demand.spared.contains(&id) && !own_sessions.contains(&id);
+                    !is_kept_for_other && is_idle_and_unsuited(&state.sessions[&id], job, source)
                 }
+                // Its worker is lost, unless the machine still boots.
+                None => machine.joined,
+            };
+            if is_spare {
+                spare_machines.push(SpareMachine { session, name });
             }
         }
-        if coming + others.len() as u32 >= lacking && self.clearing.insert(&source.offer.pool) {
-            others.sort_unstable();
-            let displaced = others
-                .into_iter()
-                .take(lacking.saturating_sub(coming) as usize);
+
+        let lacking_places = option.missing.saturating_sub(coming_places) as usize;
+        if spare_machines.len() < lacking_places {
+            return;
+        }
+        let is_first_in_pool = self.rearranged_pools.insert(&source.offer.pool);
+        if !is_first_in_pool {
+            return;
+        }
+
+        spare_machines.sort_unstable();
+        for machine in &spare_machines[..lacking_places] {
             self.demand
                 .displaced
-                .extend(displaced.map(|(_, name)| (name.to_string(), id)));
-            self.hold(source, lacking, true);
+                .push((machine.name.to_owned(), job.job));
         }
+        self.hold(option, HeldFrom::LaterGangsAndTasks);
     }
 
-    /// The room below a pool's maximum that no earlier job needs. Retired machines count until they are stopped.
+    /// The places below a pool's maximum that no earlier job needs. Retired machines count until they are stopped.
     fn places(&self, source: &Source) -> u32 {
         self.capacity.places(&source.offer.pool, source.pool)
     }
+}
 
-    fn largest_launch(&self, source: &Source) -> u32 {
-        source
-            .pool
-            .largest_launch(&source.offer.group, source.zone, self.now_ms)
+/// The reserved sessions of a job whose last attempt is still being stopped; none for any other job.
+fn survivors<'r>(job: &Job, reservation: Option<&'r PlannedReservation>) -> &'r [u64] {
+    match reservation {
+        Some(reservation) if job.gang().is_some() => &reservation.choice.sessions,
+        _ => &[],
     }
+}
 
-    /// The end of a source's last back-off, if that is recent; else 0. Failures may take longer than a back-off, and the first
-    /// zone would otherwise be tried again before the last one has had its turn.
-    fn doubted_until_ms(&self, source: &Source) -> u64 {
-        let ends = source
-            .pool
-            .shortages_in(&source.offer.group, source.zone)
-            .map(|shortage| shortage.until_ms);
-        ends.filter(|until_ms| self.now_ms < until_ms + ZONE_PENALTY_BOOTS * source.pool.boot_ms)
-            .max()
-            .unwrap_or_default()
+/// The site of a reservation that waits for no more tasks.
+fn site_if_ready<'r>(reservation: &'r PlannedReservation) -> Option<SiteName<'r>> {
+    if reservation.choice.awaits_tasks {
+        return None;
     }
+    reservation.choice.site_name()
+}
+
+/// The hosts that each zone can count on. The job's `home` comes first; without one, the machines whose zone is open do.
+fn zones_from_home(by_zone: &HostsByZone, home: Option<SiteName>) -> Vec<SuitedHosts> {
+    let at_home = by_zone.keys().filter(|zone| zone.site() == home);
+    let away = by_zone.keys().filter(|zone| zone.site() != home);
+    at_home
+        .chain(away)
+        .map(|zone| hosts_within(by_zone, *zone))
+        .collect()
+}
+
+/// The hosts of a zone, and after them the pool's booting machines whose zone is open.
+fn hosts_within(by_zone: &HostsByZone, wanted: PoolZone) -> SuitedHosts {
+    let mut within = SuitedHosts::default();
+
+    // In reverse, because the key without a zone sorts first.
+    for (key, hosts) in by_zone.iter().rev() {
+        if key.pool == wanted.pool && (key.zone == wanted.zone || key.zone.is_none()) {
+            within.free.extend(&hosts.free);
+            within.all += hosts.all;
+        }
+    }
+    within
+}
+
+/// Whether a worker has no task, isn't cordoned, and can't be one of a job's nodes in the zone of a source.
+fn is_idle_and_unsuited(session: &Session, job: &Contender, source: &Source) -> bool {
+    session.holds.leases.is_empty()
+        && session.cordoned.is_none()
+        && !suits_node(session, source.next.zone(), job.requirements)
 }

@@ -1,208 +1,324 @@
 //! The claims that earlier plans made: each is used, kept or released.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
-use proto::internal::{Reservation, preempt::Release};
+use proto::internal::preempt::Release;
 
 use crate::{
-    plan::{Planner, Worker, lanes::Head},
+    plan::{
+        Planner, Worker,
+        gangs::SiteName,
+        lanes::Head,
+        reservations::{Contender, UNLIMITED},
+    },
     resources::shape::Shape,
-    sharing::preemption::Claim,
-    state::indexes::Bucket,
+    sharing::{preemption::Claim, reservations::Precedence},
+    state::indexes::{Bucket, ReadyQueue},
 };
 
 /// A claim, and the session that it is on.
-type Held = (u64, Claim);
+#[derive(Debug, Clone, Copy)]
+struct SessionClaim {
+    session: u64,
+    claim: Claim,
+}
+
+/// What a plan does with a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ClaimOutcome {
+    Granted,
+    Kept,
+    Released,
+}
+
+/// A bucket of jobs to which a claim may have to yield.
+struct Rival<'s> {
+    bucket: &'s Bucket,
+    line: &'s ReadyQueue,
+    standing: Precedence,
+}
 
 impl<'s> Planner<'s> {
-    /// Grants the claimants whose room is free, counts the others as placed, and releases claims that are of no use.
+    /// Grants the claimants whose capacity is free, counts the others as placed, and releases claims that are of no use.
     pub(in crate::plan) fn take_up_claims(&mut self) {
         if !self.state.preempts() {
             return;
         }
-        let mut by_job: BTreeMap<u64, Vec<Held>> = BTreeMap::new();
-        for (session, claim) in self
-            .state
-            .sessions
-            .iter()
-            .flat_map(|(id, one)| one.claims.iter().map(|claim| (*id, *claim)))
-        {
-            by_job.entry(claim.job).or_default().push((session, claim));
-        }
-        let mut by_job = Vec::from_iter(by_job);
-        by_job.sort_by_cached_key(|(id, _)| self.state.by_standing(*id));
-        let mut waiting = Vec::new();
-        for (id, claims) in &by_job {
-            // The nodes of a multi-node job get their room together, or not at all.
-            let nodes = self
-                .state
-                .jobs
-                .get(*id)
-                .map_or(1, |job| job.settings.nodes().max(1)) as usize;
-            for claims in claims.chunks(nodes) {
-                if !self.take_up(claims, nodes) {
-                    waiting.extend_from_slice(claims);
+
+        let mut by_job = Vec::from_iter(self.claims_by_job());
+        by_job.sort_by_cached_key(|(job_id, _)| self.state.by_standing(*job_id));
+
+        let mut unused = Vec::new();
+        for (job_id, claims_of_job) in &by_job {
+            // The nodes of a multi-node job get their capacity together, or not at all.
+            let job = self.state.jobs.get(*job_id);
+            let nodes = job.map_or(1, |job| job.settings.nodes().max(1)) as usize;
+            for claims in claims_of_job.chunks(nodes) {
+                if self.take_up(claims, nodes) != ClaimOutcome::Granted {
+                    unused.extend_from_slice(claims);
                 }
             }
         }
-        // Released room stays withheld in this plan, because its grants are applied before the release.
-        for (session, claim) in waiting {
-            if let Some(worker) = self.position_of(session) {
-                self.withhold(worker, &claim.shape);
+
+        // Released capacity stays withheld in this plan, because its grants are applied before the release.
+        for SessionClaim { session, claim } in unused {
+            if let Some(position) = self.position_of(session) {
+                self.withhold(position, &claim.shape);
             }
         }
     }
 
-    /// Handles the claim of one task, or those of all nodes of a job. Returns whether they were used.
-    fn take_up(&mut self, claims: &[Held], nodes: usize) -> bool {
-        let first = claims[0].1;
-        // A claim outlasts its worker's silence: the victims stop anyway, and a release would evict others.
-        let valid = self.head_of(first.job, first.grown).filter(|head| {
-            let requirements = &head.bucket.requirements;
-            let mut sessions = claims.iter().map(|(id, _)| &self.state.sessions[id]);
-            claims.len() == nodes
-                && requirements.shapes.get(first.alternative as usize) == Some(&first.shape)
-                && sessions.all(|session| {
-                    session.accepts() && requirements.shape_on(&session.descriptor).is_some()
-                })
-                && self.is_open(head.bucket)
-                && u64::from(self.pending(head))
-                    .min(self.remaining_capacity(head.bucket, &first.shape))
-                    >= nodes as u64
-                && !self.must_yield(head, claims)
-        });
-        let until_ms = claims.iter().map(|(_, claim)| claim.until_ms).max();
-        let free = |(id, _): &Held| {
-            self.position_of(*id)
-                .filter(|at| first.shape.fits(&self.workers[*at].free))
+    fn claims_by_job(&self) -> BTreeMap<u64, Vec<SessionClaim>> {
+        let mut by_job: BTreeMap<u64, Vec<SessionClaim>> = BTreeMap::new();
+        for (&id, session) in &self.state.sessions {
+            for &claim in &session.claims {
+                by_job
+                    .entry(claim.job)
+                    .or_default()
+                    .push(SessionClaim { session: id, claim });
+            }
+        }
+        by_job
+    }
+
+    /// Handles the claim of one task, or those of all nodes of a job.
+    fn take_up(&mut self, claims: &[SessionClaim], nodes: usize) -> ClaimOutcome {
+        let first = claims[0].claim;
+        let alternative = first.alternative as usize;
+
+        let Some(head) = self.head_of(first.job, first.grown) else {
+            return self.release_claims(claims);
         };
-        match (
-            valid,
-            claims.iter().map(free).collect::<Option<Vec<usize>>>(),
-        ) {
-            (Some(head), Some(workers)) if self.tasks_left >= nodes => {
-                self.grant_claim(&head, &workers, &first);
-                return true;
+        if !self.can_use_claims(&head, claims, nodes) || self.must_yield(&head, claims) {
+            return self.release_claims(claims);
+        }
+
+        let until_ms = claims.iter().map(|one| one.claim.until_ms).max();
+        let are_victims_overdue = until_ms <= Some(self.state.time_ms);
+        match self.freed_workers(claims) {
+            Some(workers) if self.tasks_left >= nodes => {
+                self.grant_claims(&head, &workers, alternative);
+                ClaimOutcome::Granted
             }
-            // A full entry leaves the claim to the next plan.
-            (Some(head), workers) if workers.is_some() || until_ms > Some(self.state.time_ms) => {
-                self.count_load(&head, nodes as u32, first.alternative as usize, false);
-                *self
-                    .preempting
-                    .claims
-                    .entry(&head.bucket.queue)
-                    .or_default() += nodes;
+            None if are_victims_overdue => self.release_claims(claims),
+            // The victims are still stopping, or a full entry leaves the grant to the next plan.
+            Some(_) | None => {
+                self.count_claims(&head, nodes, alternative);
                 self.wake_at(until_ms);
+                ClaimOutcome::Kept
             }
-            _ => {
-                let release = |(session, claim): &Held| Release {
-                    job_id: claim.job,
-                    session: *session,
-                    count: 1,
-                };
-                self.preempting
-                    .command
-                    .releases
-                    .extend(claims.iter().map(release));
+        }
+    }
+
+    /// Whether a head could start in the claimed capacity once that is free.
+    fn can_use_claims(&self, head: &Head<'s>, claims: &[SessionClaim], nodes: usize) -> bool {
+        let first = claims[0].claim;
+        let requirements = head.requirements();
+
+        let has_same_shape =
+            requirements.shapes.get(first.alternative as usize) == Some(&first.shape);
+        if claims.len() != nodes || !has_same_shape {
+            return false;
+        }
+
+        // A claim outlasts its worker's silence: the victims stop anyway, and a release would evict others.
+        let all_workers_suit = claims.iter().all(|one| {
+            let session = &self.state.sessions[&one.session];
+            session.accepts() && requirements.shape_on(&session.descriptor).is_some()
+        });
+        if !all_workers_suit || !self.is_open(head.bucket) {
+            return false;
+        }
+
+        let pending = u64::from(self.pending(head));
+        let allowed = self.remaining_capacity(head.bucket, &first.shape);
+        pending.min(allowed) >= nodes as u64
+    }
+
+    /// The positions of the claimed workers, if all are in the plan and have the claimed capacity free.
+    fn freed_workers(&self, claims: &[SessionClaim]) -> Option<Vec<usize>> {
+        let shape = claims[0].claim.shape;
+
+        let mut positions = Vec::new();
+        for one in claims {
+            let position = self.position_of(one.session)?;
+            if !shape.fits(&self.workers[position].free) {
+                return None;
+            }
+            positions.push(position);
+        }
+        Some(positions)
+    }
+
+    fn grant_claims(&mut self, head: &Head<'s>, workers: &[usize], alternative: usize) {
+        if head.is_multi_node() {
+            self.start_gang(head, workers);
+        } else {
+            self.grant_one(head, workers[0], alternative);
+        }
+    }
+
+    fn release_claims(&mut self, claims: &[SessionClaim]) -> ClaimOutcome {
+        for one in claims {
+            self.preempting.command.releases.push(Release {
+                job_id: one.claim.job,
+                session: one.session,
+                count: 1,
+            });
+        }
+        ClaimOutcome::Released
+    }
+
+    /// Whether a job of a greater standing could start now in the capacity of these claims, and nowhere else.
+    fn must_yield(&self, claimant: &Head<'s>, claims: &[SessionClaim]) -> bool {
+        let holder = self.contender(claimant.job_id(), claimant.requirements());
+
+        for (bucket, line) in &self.state.indexes.ready {
+            let mut workers = self.claimed_workers(claims);
+            if !workers.any(|worker| self.could_start_in(bucket, worker, &worker.free)) {
+                continue;
+            }
+
+            let standing = self.standing_of(&bucket.requirements);
+            let comes_first =
+                standing > holder.standing && self.is_served_before(bucket, claimant.bucket);
+            if !comes_first {
+                continue;
+            }
+
+            let rival = Rival {
+                bucket,
+                line,
+                standing,
+            };
+            if self.has_task_to_grant(&rival)
+                && !self.would_be_intercepted(&rival, &holder, claims)
+                && !self.might_be_barred(&rival, claims)
+                && self.starts_only_after_release(&rival, &holder)
+            {
+                return true;
             }
         }
         false
     }
 
-    /// Whether a job of a greater standing could start now in the room of these claims, and nowhere else.
-    fn must_yield(&self, claimant: &Head<'s>, claims: &[Held]) -> bool {
-        let state = self.state;
-        let holder = self.contender(claimant.job_id(), &claimant.bucket.requirements);
-        let claimed = || {
-            claims
-                .iter()
-                .filter_map(|(id, _)| Some(&self.workers[self.position_of(*id)?]))
+    /// The workers of these claims that are in the plan.
+    fn claimed_workers(&self, claims: &[SessionClaim]) -> impl Iterator<Item = &Worker<'s>> {
+        let positions = claims
+            .iter()
+            .filter_map(|one| self.position_of(one.session));
+        positions.map(|position| &self.workers[position])
+    }
+
+    /// Whether a task of a bucket suits a worker, and has an alternative that fits into `capacity` and that the limits allow.
+    fn could_start_in(&self, bucket: &Bucket, worker: &Worker, capacity: &Shape) -> bool {
+        let requirements = &bucket.requirements;
+        let needed = u64::from(requirements.nodes.max(1));
+
+        let has_alternative = requirements
+            .shapes
+            .iter()
+            .any(|shape| shape.fits(capacity) && self.remaining_capacity(bucket, shape) >= needed);
+        has_alternative && requirements.unmet(worker.descriptor).is_none()
+    }
+
+    fn has_task_to_grant(&self, rival: &Rival) -> bool {
+        let mut heads = rival
+            .line
+            .iter()
+            .map(|turn| Head::of_job(rival.bucket, turn));
+        self.is_open(rival.bucket) && heads.any(|head| self.pending(&head) > 0)
+    }
+
+    /// Whether a job that doesn't outrank the claims' holder, such as a victim, would take the released capacity before the
+    /// rival. That job would only be evicted again.
+    fn would_be_intercepted(
+        &self,
+        rival: &Rival,
+        holder: &Contender,
+        claims: &[SessionClaim],
+    ) -> bool {
+        for (bucket, line) in &self.state.indexes.ready {
+            let is_served_first = if bucket.queue == rival.bucket.queue {
+                line.get_min() < rival.line.get_min()
+            } else {
+                !self.is_served_before(rival.bucket, bucket)
+            };
+            if !is_served_first || !self.is_open(bucket) {
+                continue;
+            }
+
+            let requirements = &bucket.requirements;
+            if self.standing_of(requirements) > holder.standing {
+                continue;
+            }
+
+            let mut workers = self.claimed_workers(claims);
+            if workers.any(|worker| requirements.shape_on(worker.descriptor).is_some()) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether another job's reservation might keep the rival out. The claim would then be made and released again and again.
+    fn might_be_barred(&self, rival: &Rival, claims: &[SessionClaim]) -> bool {
+        let Some((_, first_job)) = rival.line.get_min() else {
+            return false;
         };
-        state.indexes.ready.iter().any(|(bucket, line)| {
-            let requirements = &*bucket.requirements;
-            let fits = |worker: &Worker, capacity: Shape| {
-                let is_allowed = |shape: &Shape| {
-                    self.remaining_capacity(bucket, shape) >= requirements.nodes.max(1).into()
-                };
-                requirements
-                    .shapes
+        let requirements = &rival.bucket.requirements;
+
+        self.state.reservations().iter().any(|reservation| {
+            let may_be_in_the_way = requirements.nodes > 0
+                || self.remaining_capacity(rival.bucket, requirements.shape()) < UNLIMITED
+                || claims
                     .iter()
-                    .any(|shape| shape.fits(&capacity) && is_allowed(shape))
-                    && requirements.unmet(worker.descriptor).is_none()
-            };
-            let can_start = |stays: &dyn Fn(&Claim) -> bool| {
-                let mut sites: BTreeMap<_, u32> = BTreeMap::new();
-                for worker in &self.workers[..self.expected().start] {
-                    let staying = state.sessions[&worker.session]
-                        .claims
-                        .iter()
-                        .filter(|claim| stays(claim));
-                    if fits(
-                        worker,
-                        staying.fold(worker.free, |capacity, claim| capacity.less(&claim.shape)),
-                    ) {
-                        *sites
-                            .entry((&worker.descriptor.pool, worker.descriptor.zone()))
-                            .or_default() += 1;
-                    }
-                }
-                sites.values().any(|count| *count >= requirements.nodes)
-            };
-            let standing = || self.contender(0, requirements).standing;
-            // A job without that standing, such as a victim, would take the released room first, and be evicted again.
-            let intercepts = |other: &Bucket, first| {
-                let is_earlier = if other.queue == bucket.queue {
-                    first < line.get_min()
-                } else {
-                    !self.is_served_before(bucket, other)
-                };
-                is_earlier
-                    && self.is_open(other)
-                    && self.contender(0, &other.requirements).standing <= holder.standing
-                    && claimed()
-                        .any(|worker| other.requirements.shape_on(worker.descriptor).is_some())
-            };
-            // Another job's reservation might keep it out, and the claim would be made and released again and again.
-            let may_bar = |other: &Reservation| {
-                let is_shared = requirements.nodes > 0
-                    || self.remaining_capacity(bucket, requirements.shape()) < u64::MAX
-                    || claims.iter().any(|(id, _)| other.sessions.contains(id));
-                is_shared
-                    && line.get_min().is_some_and(|(_, id)| id != other.job_id)
-                    && state.by_standing(other.job_id).0 >= Some(standing())
-            };
-            claimed().any(|worker| fits(worker, worker.free))
-                && standing() > holder.standing
-                && self.is_served_before(bucket, claimant.bucket)
-                && self.is_open(bucket)
-                && line.iter().any(|turn| {
-                    self.pending(&Head {
-                        turn,
-                        grown: None,
-                        bucket,
-                    }) > 0
-                })
-                && !state
-                    .indexes
-                    .ready
-                    .iter()
-                    .any(|(other, jobs)| intercepts(other, jobs.get_min()))
-                && !state.reservations().iter().any(may_bar)
-                && !can_start(&|_| true)
-                && can_start(&|claim| {
-                    claim.job != holder.job && state.by_standing(claim.job).0 >= Some(standing())
-                })
+                    .any(|one| reservation.sessions.contains(&one.session));
+            may_be_in_the_way
+                && reservation.job_id != first_job
+                && self.holds_against(reservation.job_id, rival)
         })
     }
 
-    fn grant_claim(&mut self, head: &Head<'s>, workers: &[usize], claim: &Claim) {
-        if self.job(claim.job).settings.nodes() > 0 {
-            return self.start_gang(head, workers);
+    /// Whether a job's claims and reservations hold against a rival, because its standing is at least as great.
+    fn holds_against(&self, job_id: u64, rival: &Rival) -> bool {
+        let Reverse(standing) = self.state.by_standing(job_id);
+        standing >= Some(rival.standing)
+    }
+
+    /// Whether a rival can't start beside all claims, but can once the holder's and all others that yield to it are released.
+    fn starts_only_after_release(&self, rival: &Rival, holder: &Contender) -> bool {
+        if self.can_start_beside(rival.bucket, |_| true) {
+            return false;
         }
-        let at = workers[0];
-        let worker = &mut self.workers[at];
-        worker.free.subtract(&claim.shape);
-        worker.leases += 1;
-        self.hand_out(head, &[(at, 1)], claim.alternative as usize, false);
+
+        self.can_start_beside(rival.bucket, |claim| {
+            claim.job != holder.job && self.holds_against(claim.job, rival)
+        })
+    }
+
+    /// Whether a job of a bucket could start now in some site, beside the claims for which `stays` is true.
+    fn can_start_beside(&self, bucket: &Bucket, stays: impl Fn(&Claim) -> bool) -> bool {
+        let joined = &self.workers[..self.expected().start];
+
+        let mut workers_by_site: BTreeMap<SiteName, u32> = BTreeMap::new();
+        for worker in joined {
+            let mut unclaimed = worker.free;
+            for claim in &self.state.sessions[&worker.session].claims {
+                if stays(claim) {
+                    unclaimed = unclaimed.less(&claim.shape);
+                }
+            }
+
+            if self.could_start_in(bucket, worker, &unclaimed) {
+                *workers_by_site
+                    .entry(SiteName::of_worker(worker.descriptor))
+                    .or_default() += 1;
+            }
+        }
+
+        workers_by_site
+            .values()
+            .any(|workers| *workers >= bucket.requirements.nodes)
     }
 }

@@ -10,7 +10,7 @@ use proto::v1::AttemptKey;
 use crate::{
     State,
     plan::worker::Worker,
-    resources::shape::Shape,
+    resources::{session::Session, shape::Shape},
     sharing::preemption::{EvictionRight, RemainingLoad, Victim},
 };
 
@@ -30,9 +30,31 @@ pub(super) struct Search<'s> {
 #[derive(Debug)]
 struct Candidate<'s> {
     victim: Victim<'s>,
-    harm: EvictionCost,
+    cost: EvictionCost,
     /// The positions of the workers on which it frees room.
     workers: Vec<usize>,
+}
+
+impl<'s> Candidate<'s> {
+    /// `positions` has the position of each session's worker.
+    fn new(victim: Victim<'s>, positions: &BTreeMap<u64, usize>, now_ms: u64) -> Self {
+        let cost = EvictionCost {
+            ready_ms: victim.safe_until_ms.max(now_ms),
+            started: victim.lease.start_ms.is_some() && victim.lease.kill.is_none(),
+            tier: victim.queue.policy.tier,
+            priority: victim.job.settings.priority,
+        };
+        let workers = victim
+            .leases()
+            .filter_map(|(_, lease)| positions.get(&lease.session).copied())
+            .collect();
+
+        Self {
+            victim,
+            cost,
+            workers,
+        }
+    }
 }
 
 /// The cost of an eviction. The cheapest sorts first.
@@ -67,6 +89,23 @@ impl WorkerCapacity {
         total.add(&self.leaving);
         total
     }
+
+    /// Whether all claims fit once the victims have stopped.
+    fn covers_claims(&self) -> bool {
+        self.claimed.fits(&self.total())
+    }
+
+    /// Whether a victim of this shape frees some resource that the claims lack.
+    fn is_helped_by(&self, shape: &Shape) -> bool {
+        let total = self.total();
+        let mut lacking = self.claimed.lacking(&total);
+        lacking.any(|resource| shape.amount(resource) > 0)
+    }
+
+    /// Whether the claims would not fit if a chosen victim of this shape were spared.
+    fn depends_on(&self, shape: &Shape) -> bool {
+        !self.claimed.fits(&self.total().less(shape))
+    }
 }
 
 /// The capacity that a claimant needs, and the tasks that it may evict.
@@ -77,15 +116,32 @@ pub(super) struct CapacityRequest<'w> {
     pub ancestors: &'w BTreeSet<(u64, u32)>,
 }
 
+impl CapacityRequest<'_> {
+    fn may_evict(&self, victim: &Victim) -> bool {
+        self.grounds
+            .hold_against(&victim.job.settings.queue, victim.queue)
+            && !victim.is_among(self.ancestors)
+    }
+}
+
 /// Room for one task on one worker. The best offer is the least.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Offer {
-    /// The harm to the worst affected victim.
-    harm: Option<EvictionCost>,
+    /// The cost of the worst eviction; `None` without victims.
+    cost: Option<EvictionCost>,
     attempts: usize,
     /// The victims, the last to be taken first.
     victims: Vec<usize>,
     worker: usize,
+}
+
+/// A tentative choice of workers and victims, on a copy of the search's selection.
+#[derive(Debug)]
+struct Trial<'s> {
+    selection: VictimSelection<'s>,
+    /// The position of the worker of each task.
+    workers: Vec<usize>,
+    victims: Vec<usize>,
 }
 
 /// Capacity for some tasks of one job.
@@ -101,66 +157,39 @@ pub(super) struct FoundCapacity {
 }
 
 impl<'s> Search<'s> {
+    /// Lists the possible victims on the workers. This looks at each of their leases.
     pub fn new(state: &'s State, workers: &[Worker]) -> Self {
         let positions: BTreeMap<u64, usize> = workers
             .iter()
             .map(|worker| worker.session)
             .zip(0..)
             .collect();
+
         let mut capacities = vec![WorkerCapacity::default(); workers.len()];
-        let mut candidates = Vec::new();
         let mut leases = 0;
-        let mut multi_node = BTreeSet::new();
+        let mut candidates = Vec::new();
+        let mut listed_gangs = BTreeSet::new();
         for (worker, capacity) in workers.iter().zip(&mut capacities) {
             let Some(session) = state.sessions.get(&worker.session) else {
                 continue;
             };
-            capacity.leaving = state.leaving(session).0;
+
+            let (leaving, _) = state.leaving(session);
+            capacity.leaving = leaving;
             leases += session.holds.leases.len() as u64;
-            for &(id, ordinal) in &session.holds.leases {
-                if multi_node.contains(&id) {
-                    continue;
-                }
-                let Some(victim) = state.victim(id, ordinal) else {
-                    continue;
-                };
-                if victim.job.settings.nodes() > 1 {
-                    multi_node.insert(id);
-                }
-                let harm = EvictionCost {
-                    ready_ms: victim.safe_until_ms.max(state.time_ms),
-                    started: victim.lease.start_ms.is_some() && victim.lease.kill.is_none(),
-                    tier: victim.queue.policy.tier,
-                    priority: victim.job.settings.priority,
-                };
-                let workers = victim
-                    .leases()
-                    .filter_map(|(_, lease)| positions.get(&lease.session).copied())
-                    .collect();
-                candidates.push(Candidate {
-                    victim,
-                    harm,
-                    workers,
-                });
+            for victim in victims_on(state, session, &mut listed_gangs) {
+                candidates.push(Candidate::new(victim, &positions, state.time_ms));
             }
         }
-        candidates.sort_unstable_by_key(|Candidate { victim, harm, .. }| {
-            (
-                *harm,
-                Reverse((
-                    victim.lease.granted_index,
-                    victim.key.job_id,
-                    victim.key.ordinal,
-                )),
-            )
-        });
+        sort_candidates(&mut candidates);
+
         let mut by_worker = vec![Vec::new(); workers.len()];
         for (position, candidate) in candidates.iter().enumerate() {
-            candidate
-                .workers
-                .iter()
-                .for_each(|worker| by_worker[*worker].push(position));
+            for worker in &candidate.workers {
+                by_worker[*worker].push(position);
+            }
         }
+
         let selection = VictimSelection {
             capacities,
             taken: BTreeSet::new(),
@@ -175,149 +204,172 @@ impl<'s> Search<'s> {
         }
     }
 
-    /// Sets the capacity that is free on a worker by now, claimed or not, and the room that is claimed there.
+    /// Sets the capacity that is free on a worker by now, claimed or not, and the capacity that is claimed there.
     pub fn set_capacity(&mut self, worker: usize, free: Shape, claimed: Shape) {
         let capacity = &mut self.selection.capacities[worker];
-        (capacity.free, capacity.claimed) = (free, claimed);
+        capacity.free = free;
+        capacity.claimed = claimed;
     }
 
-    /// Makes room for up to `most` tasks on the `eligible` workers.
+    /// Frees capacity for up to `most` tasks on the `eligible` workers, which are sorted. It stops at the first task that would
+    /// need a protected victim.
     pub fn for_tasks(
         &mut self,
         request: &CapacityRequest,
         eligible: &[usize],
         most: usize,
     ) -> FoundCapacity {
-        let mut selection = self.selection.clone();
-        let mut offers = self.offers(&mut selection, request, eligible);
-        let mut found = FoundCapacity::default();
-        let mut victims = Vec::new();
-        while found.workers.len() < most
-            && let Some(offer) = self.best(&mut selection, request, &mut offers)
+        let mut trial = self.new_trial();
+        let mut offers = self.offers(&mut trial.selection, request, eligible.iter().copied());
+        let mut later_ms = None;
+
+        while trial.workers.len() < most
+            && let Some(offer) = self.pop_best(&mut trial.selection, request, &mut offers)
         {
-            found.later_ms = offer
-                .harm
-                .map(|harm| harm.ready_ms)
-                .filter(|ready_ms| *ready_ms > self.now_ms);
-            if found.later_ms.is_some() {
+            later_ms = self.protected_until_ms(offer.cost);
+            if later_ms.is_some() {
                 break;
             }
-            let changed = self.accept(&mut selection, request, &offer);
-            let changed: Vec<usize> = changed
+
+            let changed = self.accept(&mut trial, request, offer);
+            let outdated = changed
                 .into_iter()
-                .filter(|at| eligible.binary_search(at).is_ok())
-                .collect();
-            offers.extend(self.offers(&mut selection, request, &changed));
-            found.workers.push(offer.worker);
-            victims.extend(offer.victims);
+                .filter(|worker| eligible.binary_search(worker).is_ok());
+            offers.extend(self.offers(&mut trial.selection, request, outdated));
         }
-        self.put_back(&mut selection, &found.workers, &mut victims);
-        self.commit(selection, &victims, found)
+
+        self.spare_needless(&mut trial.selection, &trial.workers, &mut trial.victims);
+        FoundCapacity {
+            later_ms,
+            ..self.commit(trial)
+        }
     }
 
-    /// Makes room for `nodes` tasks on as many workers of one of the `groups`, or for none.
+    /// Frees capacity for `nodes` tasks on as many workers of the cheapest of the `sites`, or for none.
     pub fn for_nodes(
         &mut self,
         request: &CapacityRequest,
-        groups: &[Vec<usize>],
+        sites: &[Vec<usize>],
         nodes: usize,
     ) -> FoundCapacity {
-        let trials = groups
+        let cheapest = sites
             .iter()
-            .filter(|group| group.len() >= nodes)
-            .filter_map(|group| {
-                let mut selection = self.selection.clone();
-                let mut offers = self.offers(&mut selection, request, group);
-                let mut unused = BTreeSet::from_iter(group.clone());
-                let mut workers = Vec::new();
-                let mut victims = Vec::new();
-                while workers.len() < nodes {
-                    let offer = self.best(&mut selection, request, &mut offers)?;
-                    if unused.remove(&offer.worker) {
-                        let changed = self.accept(&mut selection, request, &offer);
-                        let changed: Vec<usize> = changed
-                            .into_iter()
-                            .filter(|at| unused.contains(at))
-                            .collect();
-                        offers.extend(self.offers(&mut selection, request, &changed));
-                        workers.push(offer.worker);
-                        victims.extend(offer.victims);
-                    }
-                }
-                self.put_back(&mut selection, &workers, &mut victims);
-                Some((
-                    self.harm(&victims),
-                    self.attempts(&victims),
-                    selection,
-                    workers,
-                    victims,
-                ))
+            .filter_map(|site| self.try_site(request, site, nodes))
+            .min_by_key(|trial| {
+                (
+                    self.worst_cost(&trial.victims),
+                    self.attempts(&trial.victims),
+                )
             });
-        match trials.min_by_key(|(harm, attempts, ..)| (*harm, *attempts)) {
-            None => FoundCapacity::default(),
-            Some((Some(harm), ..)) if harm.ready_ms > self.now_ms => FoundCapacity {
-                later_ms: Some(harm.ready_ms),
+        let Some(trial) = cheapest else {
+            return FoundCapacity::default();
+        };
+
+        let later_ms = self.protected_until_ms(self.worst_cost(&trial.victims));
+        if later_ms.is_some() {
+            return FoundCapacity {
+                later_ms,
                 ..FoundCapacity::default()
-            },
-            Some((.., selection, workers, victims)) => self.commit(
-                selection,
-                &victims,
-                FoundCapacity {
-                    workers,
-                    ..FoundCapacity::default()
-                },
-            ),
+            };
+        }
+
+        self.commit(trial)
+    }
+
+    /// Chooses a worker for each node among those of one site, with their victims, protected or not.
+    fn try_site(
+        &self,
+        request: &CapacityRequest,
+        site: &[usize],
+        nodes: usize,
+    ) -> Option<Trial<'s>> {
+        if site.len() < nodes {
+            return None;
+        }
+
+        let mut trial = self.new_trial();
+        let mut offers = self.offers(&mut trial.selection, request, site.iter().copied());
+        let mut unused: BTreeSet<usize> = site.iter().copied().collect();
+
+        while trial.workers.len() < nodes {
+            let offer = self.pop_best(&mut trial.selection, request, &mut offers)?;
+            // A worker takes only one node.
+            if !unused.remove(&offer.worker) {
+                continue;
+            }
+
+            let changed = self.accept(&mut trial, request, offer);
+            let outdated = changed.into_iter().filter(|worker| unused.contains(worker));
+            offers.extend(self.offers(&mut trial.selection, request, outdated));
+        }
+
+        self.spare_needless(&mut trial.selection, &trial.workers, &mut trial.victims);
+        Some(trial)
+    }
+
+    fn new_trial(&self) -> Trial<'s> {
+        Trial {
+            selection: self.selection.clone(),
+            workers: Vec::new(),
+            victims: Vec::new(),
         }
     }
 
-    fn commit(
-        &mut self,
-        selection: VictimSelection<'s>,
-        victims: &[usize],
-        found: FoundCapacity,
-    ) -> FoundCapacity {
-        self.selection = selection;
-        let keys = victims
+    /// Makes a trial's selection that of the search, so that later claims of the plan build on it.
+    fn commit(&mut self, trial: Trial<'s>) -> FoundCapacity {
+        self.selection = trial.selection;
+
+        let victims = trial
+            .victims
             .iter()
             .map(|at| self.candidates[*at].victim.key)
             .collect();
         FoundCapacity {
-            victims: keys,
-            attempts: self.attempts(victims),
-            ..found
+            workers: trial.workers,
+            victims,
+            attempts: self.attempts(&trial.victims),
+            later_ms: None,
         }
+    }
+
+    /// The log time from which an eviction of this cost is allowed, if that is in the future.
+    fn protected_until_ms(&self, cost: Option<EvictionCost>) -> Option<u64> {
+        let ready_ms = cost?.ready_ms;
+        (ready_ms > self.now_ms).then_some(ready_ms)
     }
 
     fn offers(
         &self,
         selection: &mut VictimSelection<'s>,
         request: &CapacityRequest,
-        workers: &[usize],
+        workers: impl Iterator<Item = usize>,
     ) -> BinaryHeap<Reverse<Offer>> {
         workers
-            .iter()
-            .filter_map(|worker| self.offer(selection, request, *worker))
+            .filter_map(|worker| self.offer(selection, request, worker))
             .map(Reverse)
             .collect()
     }
 
     /// Takes out the best offer. An offer may be stale, since victims elsewhere used up what a guarantee can spare.
-    fn best(
+    fn pop_best(
         &self,
         selection: &mut VictimSelection<'s>,
         request: &CapacityRequest,
         offers: &mut BinaryHeap<Reverse<Offer>>,
     ) -> Option<Offer> {
-        loop {
-            let Reverse(known) = offers.pop()?;
-            match self.offer(selection, request, known.worker) {
-                Some(current) if current <= known => return Some(current),
-                current => offers.extend(current.map(Reverse)),
+        while let Some(Reverse(listed)) = offers.pop() {
+            let Some(current) = self.offer(selection, request, listed.worker) else {
+                continue;
+            };
+            if current <= listed {
+                return Some(current);
             }
+            offers.push(Reverse(current));
         }
+        None
     }
 
-    /// The cheapest way to make room for one more task on a worker. It leaves the selection as it was.
+    /// The cheapest way to free capacity for one more task on a worker. It leaves the selection as it was.
     fn offer(
         &self,
         selection: &mut VictimSelection<'s>,
@@ -325,67 +377,78 @@ impl<'s> Search<'s> {
         worker: usize,
     ) -> Option<Offer> {
         selection.capacities[worker].claimed.add(&request.shape);
-        let mut victims = Vec::new();
-        for &at in &self.by_worker[worker] {
-            let capacity = &selection.capacities[worker];
-            let victim = &self.candidates[at].victim;
-            if capacity.claimed.fits(&capacity.total()) {
-                break;
-            }
-            let usable = capacity
-                .claimed
-                .lacking(&capacity.total())
-                .any(|resource| victim.shape().amount(resource) > 0)
-                && request
-                    .grounds
-                    .hold_against(&victim.job.settings.queue, victim.queue)
-                && !victim.is_among(request.ancestors);
-            if usable && self.take(selection, at) {
-                victims.push(at);
-            }
+        let mut victims = self.take_until_covered(selection, request, worker);
+        let is_covered = selection.capacities[worker].covers_claims();
+        if is_covered {
+            self.spare_needless(selection, &[worker], &mut victims);
         }
-        let fits = selection.capacities[worker]
-            .claimed
-            .fits(&selection.capacities[worker].total());
-        if fits {
-            self.put_back(selection, &[worker], &mut victims);
+
+        for at in &victims {
+            self.spare(selection, *at);
         }
-        victims.iter().for_each(|at| self.spare(selection, *at));
         selection.capacities[worker]
             .claimed
             .subtract(&request.shape);
-        fits.then(|| Offer {
-            harm: self.harm(&victims),
+
+        if !is_covered {
+            return None;
+        }
+        Some(Offer {
+            cost: self.worst_cost(&victims),
             attempts: self.attempts(&victims),
             victims,
             worker,
         })
     }
 
-    /// Enters a current offer in the selection; returns the workers whose room has changed.
-    fn accept(
+    /// Takes useful victims on a worker, the cheapest first, until its claims fit or none is left.
+    fn take_until_covered(
         &self,
         selection: &mut VictimSelection<'s>,
         request: &CapacityRequest,
-        offer: &Offer,
+        worker: usize,
+    ) -> Vec<usize> {
+        let mut victims = Vec::new();
+        for &at in &self.by_worker[worker] {
+            let capacity = &selection.capacities[worker];
+            if capacity.covers_claims() {
+                break;
+            }
+
+            let victim = &self.candidates[at].victim;
+            let is_useful = capacity.is_helped_by(&victim.shape()) && request.may_evict(victim);
+            if is_useful && self.take(selection, at) {
+                victims.push(at);
+            }
+        }
+        victims
+    }
+
+    /// Enters a current offer in a trial. Returns the workers whose capacity has changed.
+    fn accept(
+        &self,
+        trial: &mut Trial<'s>,
+        request: &CapacityRequest,
+        offer: Offer,
     ) -> BTreeSet<usize> {
-        selection.capacities[offer.worker]
+        trial.selection.capacities[offer.worker]
             .claimed
             .add(&request.shape);
+        trial.workers.push(offer.worker);
+
         let mut changed = BTreeSet::from([offer.worker]);
-        for at in &offer.victims {
-            assert!(
-                self.take(selection, *at),
-                "the offer was made from this selection"
-            );
-            changed.extend(&self.candidates[*at].workers);
+        for at in offer.victims {
+            let is_taken = self.take(&mut trial.selection, at);
+            assert!(is_taken, "the offer was made from this selection");
+            trial.victims.push(at);
+            changed.extend(&self.candidates[at].workers);
         }
         changed
     }
 
     /// Spares every victim without which the claims on `workers` still fit, the most valuable first. The others are left
     /// in that order.
-    fn put_back(
+    fn spare_needless(
         &self,
         selection: &mut VictimSelection<'s>,
         workers: &[usize],
@@ -393,28 +456,20 @@ impl<'s> Search<'s> {
     ) {
         victims.sort_unstable_by_key(|at| Reverse(*at));
         victims.retain(|at| {
-            let Candidate {
-                victim,
-                workers: freed,
-                ..
-            } = &self.candidates[*at];
-            let needed = freed
-                .iter()
-                .filter(|worker| workers.contains(worker))
-                .any(|worker| {
-                    let capacity = &selection.capacities[*worker];
-                    !capacity
-                        .claimed
-                        .fits(&capacity.total().less(&victim.shape()))
-                });
-            if !needed {
+            let candidate = &self.candidates[*at];
+            let shape = candidate.victim.shape();
+            let is_needed = candidate.workers.iter().any(|worker| {
+                workers.contains(worker) && selection.capacities[*worker].depends_on(&shape)
+            });
+
+            if !is_needed {
                 self.spare(selection, *at);
             }
-            needed
+            is_needed
         });
     }
 
-    /// Evicts a candidate in the selection, unless it is taken already or its queue's guarantee forbids it.
+    /// Adds a candidate to the selection, unless it is taken already or its queue's guarantee forbids it. Returns whether it did.
     fn take(&self, selection: &mut VictimSelection<'s>, at: usize) -> bool {
         let Candidate {
             victim, workers, ..
@@ -422,10 +477,12 @@ impl<'s> Search<'s> {
         if selection.taken.contains(&at) || !selection.staying.remove(victim) {
             return false;
         }
-        workers
-            .iter()
-            .for_each(|worker| selection.capacities[*worker].leaving.add(&victim.shape()));
-        selection.taken.insert(at)
+
+        for worker in workers {
+            selection.capacities[*worker].leaving.add(&victim.shape());
+        }
+        selection.taken.insert(at);
+        true
     }
 
     /// Undoes [`Self::take`].
@@ -433,17 +490,17 @@ impl<'s> Search<'s> {
         let Candidate {
             victim, workers, ..
         } = &self.candidates[at];
-        workers.iter().for_each(|worker| {
+        for worker in workers {
             selection.capacities[*worker]
                 .leaving
-                .subtract(&victim.shape())
-        });
+                .subtract(&victim.shape());
+        }
         selection.staying.put_back(victim);
         selection.taken.remove(&at);
     }
 
-    fn harm(&self, victims: &[usize]) -> Option<EvictionCost> {
-        victims.iter().map(|at| self.candidates[*at].harm).max()
+    fn worst_cost(&self, victims: &[usize]) -> Option<EvictionCost> {
+        victims.iter().map(|at| self.candidates[*at].cost).max()
     }
 
     fn attempts(&self, victims: &[usize]) -> usize {
@@ -452,4 +509,39 @@ impl<'s> Search<'s> {
             .map(|at| self.candidates[*at].workers.len())
             .sum()
     }
+}
+
+/// The possible victims on one worker. A multi-node job is one victim: it is skipped if it is in `listed_gangs`, and added there.
+fn victims_on<'s>(
+    state: &'s State,
+    session: &Session,
+    listed_gangs: &mut BTreeSet<u64>,
+) -> impl Iterator<Item = Victim<'s>> {
+    session
+        .holds
+        .leases
+        .iter()
+        .filter_map(move |&(job_id, ordinal)| {
+            if listed_gangs.contains(&job_id) {
+                return None;
+            }
+
+            let victim = state.victim(job_id, ordinal)?;
+            if victim.job.settings.nodes() > 1 {
+                listed_gangs.insert(job_id);
+            }
+            Some(victim)
+        })
+}
+
+/// Puts the cheapest candidates first, and among equals the youngest.
+fn sort_candidates(candidates: &mut [Candidate]) {
+    candidates.sort_unstable_by_key(|Candidate { victim, cost, .. }| {
+        let grant_order = (
+            victim.lease.granted_index,
+            victim.key.job_id,
+            victim.key.ordinal,
+        );
+        (*cost, Reverse(grant_order))
+    });
 }

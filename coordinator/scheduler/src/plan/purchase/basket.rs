@@ -24,51 +24,73 @@ const CLEARING_TRIES: usize = 4;
 pub(super) struct Basket<'s> {
     sizes: &'s [Size<'s>],
     /// The further machines that each size may be asked for.
-    most: Vec<u32>,
+    max_requests: Vec<u32>,
     capacity: PoolCapacity<'s>,
     steps: usize,
-    /// Each machine with the position of its size.
-    pub machines: Vec<(usize, MachinePurpose)>,
+    machines: Vec<ChosenMachine>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct ChosenMachine {
+    /// The position of its size.
+    pub size: usize,
+    pub purpose: MachinePurpose,
 }
 
 /// A machine filled with tasks.
-struct Load {
+struct FilledMachine {
+    /// The position of its size.
     size: usize,
-    /// The position of each batch, and the number of its tasks.
-    tasks: Vec<(usize, u64)>,
+    parts: Vec<BatchPart>,
+    /// The value of its work for its price, with a bonus for size.
     merit: f64,
 }
 
+/// The tasks of one batch that go onto a machine.
+struct BatchPart {
+    /// The position of the batch.
+    batch: usize,
+    tasks: u64,
+}
+
 impl<'s> Basket<'s> {
-    pub fn new(sizes: &'s [Size<'s>], most: Vec<u32>, capacity: PoolCapacity<'s>) -> Self {
+    pub fn new(sizes: &'s [Size<'s>], max_requests: Vec<u32>, capacity: PoolCapacity<'s>) -> Self {
         Self {
             sizes,
-            most,
+            max_requests,
             capacity,
             steps: 0,
             machines: Vec::new(),
         }
     }
 
-    /// The room of each size, in machines.
+    /// The number of further machines that each size may have.
     pub fn capacities(&self) -> Vec<u32> {
-        let capacity = |(size, most): (&Size, &u32)| {
-            self.capacity
-                .machines(size.name, size.pool, size.group)
-                .min(*most)
-        };
-        self.sizes.iter().zip(&self.most).map(capacity).collect()
+        let mut capacities = Vec::with_capacity(self.sizes.len());
+        for (size, max_request) in self.sizes.iter().zip(&self.max_requests) {
+            let within_limits = self.capacity.machines(size.name, size.pool, size.group);
+            capacities.push(within_limits.min(*max_request));
+        }
+        capacities
     }
 
-    /// Adds machines for the tasks, and returns whether there was room for all.
+    /// Takes out the machines, in the order of their choice. Their capacity stays taken.
+    pub fn take_machines(&mut self) -> Vec<ChosenMachine> {
+        std::mem::take(&mut self.machines)
+    }
+
+    /// Adds machines for the tasks, the most valuable first, and returns whether there was capacity for all.
     pub fn add_largest_first(&mut self, kinds: &[Kind], mut batches: Vec<Batch>) -> bool {
         batches.sort_by(|one, other| kinds[other.kind].value.total_cmp(&kinds[one.kind].value));
-        (0..batches.len()).for_each(|first| self.serve_first(kinds, &mut batches[first..]));
+
+        for first in 0..batches.len() {
+            self.serve_first(kinds, &mut batches[first..]);
+        }
         batches.iter().all(|batch| batch.tasks == 0)
     }
 
     /// Adds machines for the tasks in their order. The first task that a shared limit keeps from any suitable machine
-    /// takes the limit's free room from the later ones, and has machines drained, if its size is `trusted` to start.
+    /// takes the limit's free capacity from the later ones, and has machines drained, if its size is `trusted` to start.
     pub fn add_in_turn(
         &mut self,
         state: &State,
@@ -78,38 +100,40 @@ impl<'s> Basket<'s> {
         now_ms: u64,
     ) -> Vec<Clearing> {
         let mut clearings = Vec::new();
-        let mut decided = BTreeSet::new();
+        let mut decided_limits = BTreeSet::new();
         let mut tries = 0;
+
         for first in 0..batches.len() {
             self.serve_first(kinds, &mut batches[first..]);
-            let Batch {
-                kind,
-                job: id,
-                tasks,
-            } = batches[first];
-            let is_blocked = tasks > 0 && self.steps < STEPS && tries < CLEARING_TRIES;
-            let size = self
-                .smallest_beyond_limit(&kinds[kind], trusted)
-                .filter(|size| is_blocked && !decided.contains(&size.pool.limit_name()));
-            let (Some(size), Some(job)) = (size, state.jobs.get(id)) else {
+            let batch = batches[first];
+            if batch.tasks == 0 || self.steps >= STEPS || tries >= CLEARING_TRIES {
+                continue;
+            }
+
+            let kind = &kinds[batch.kind];
+            let Some(size) = self.smallest_beyond_limit(kind, trusted) else {
+                continue;
+            };
+            let limit = size.pool.limit_name();
+            if decided_limits.contains(&limit) {
+                continue;
+            }
+            let Some(job) = state.jobs.get(batch.job) else {
                 continue;
             };
             tries += 1;
-            let is_served = self
-                .machines
-                .iter()
-                .any(|(size, _)| kinds[kind].shapes[*size].is_some());
-            if is_served || state.has_machine_for(job, kinds[kind].requirements, size.pool, now_ms)
+
+            // The task can wait for a suitable machine, so nothing under this limit is drained for later tasks.
+            if self.has_machine_for(kind)
+                || state.has_machine_for(job, kind.requirements, size.pool, now_ms)
             {
-                decided.insert(size.pool.limit_name());
-            } else if let Some(clearing) = state.clearing(
-                id,
-                (size.pool, size.group.cpu_milli()),
-                &self.capacity,
-                &[],
-                now_ms,
-            ) {
-                decided.insert(size.pool.limit_name());
+                decided_limits.insert(limit);
+                continue;
+            }
+
+            let need = (size.pool, size.group.cpu_milli());
+            if let Some(clearing) = state.clearing(batch.job, need, &self.capacity, &[], now_ms) {
+                decided_limits.insert(limit);
                 self.capacity.take(size.name, size.pool, size.group, 1);
                 clearings.push(clearing);
             }
@@ -117,74 +141,103 @@ impl<'s> Basket<'s> {
         clearings
     }
 
-    /// The smallest size for a kind that nothing but a shared limit could keep from growing.
-    fn smallest_beyond_limit(&self, kind: &Kind, trusted: &[bool]) -> Option<&'s Size<'s>> {
-        let suited = self
-            .sizes
+    fn has_machine_for(&self, kind: &Kind) -> bool {
+        self.machines
             .iter()
-            .enumerate()
-            .filter(|(at, _)| kind.shapes[*at].is_some() && self.most[*at] > 0 && trusted[*at]);
-        let open = suited
-            .map(|(_, size)| size)
-            .filter(|size| self.capacity.places(size.name, size.pool) > 0);
-        open.min_by_key(|size| (size.group.cpu_milli(), size.price))
+            .any(|machine| kind.shapes[machine.size].is_some())
     }
 
-    /// Adds machines until the first batch is placed or no size has room.
+    /// The smallest size for a kind that nothing but a shared limit could keep from growing.
+    fn smallest_beyond_limit(&self, kind: &Kind, trusted: &[bool]) -> Option<&'s Size<'s>> {
+        let sizes = self.sizes;
+        (0..sizes.len())
+            .filter(|at| kind.shapes[*at].is_some() && self.max_requests[*at] > 0 && trusted[*at])
+            .map(|at| &sizes[at])
+            .filter(|size| self.capacity.places(size.name, size.pool) > 0)
+            .min_by_key(|size| (size.group.cpu_milli(), size.price))
+    }
+
+    /// Adds machines until the first batch is placed or no size has capacity. Tasks of later batches fill the gaps.
     fn serve_first(&mut self, kinds: &[Kind], batches: &mut [Batch]) {
         while batches[0].tasks > 0 && self.steps < STEPS {
             self.steps += self.sizes.len() * (batches.len() + 1);
-            let capacities = self.capacities();
-            let shapes = &kinds[batches[0].kind].shapes;
-            let open =
-                (0..self.sizes.len()).filter(|at| capacities[*at] > 0 && shapes[*at].is_some());
-            let loads = open.rev().map(|at| self.fill(at, kinds, batches));
-            let Some(best) = loads.max_by(|one, other| one.merit.total_cmp(&other.merit)) else {
+            let Some(best) = self.best_machine(kinds, batches) else {
                 return;
             };
-            best.tasks
-                .iter()
-                .for_each(|(at, tasks)| batches[*at].tasks -= tasks);
-            let mut named = BTreeSet::new();
-            let firsts = best
-                .tasks
-                .iter()
-                .map(|(at, _)| batches[*at])
-                .filter(|batch| named.insert(batch.kind));
-            let job_ids = firsts.map(|batch| batch.job).take(PURPOSE_JOBS).collect();
+
+            for part in &best.parts {
+                batches[part.batch].tasks -= part.tasks;
+            }
+
             let size = &self.sizes[best.size];
             self.capacity.take(size.name, size.pool, size.group, 1);
-            self.most[best.size] -= 1;
-            self.machines.push((best.size, MachinePurpose { job_ids }));
+            self.max_requests[best.size] -= 1;
+            self.machines.push(ChosenMachine {
+                size: best.size,
+                purpose: best.purpose(batches),
+            });
         }
     }
 
-    fn fill(&self, size: usize, kinds: &[Kind], batches: &[Batch]) -> Load {
+    /// The machine with the greatest merit among the sizes that can grow and that hold a task of the first batch.
+    fn best_machine(&self, kinds: &[Kind], batches: &[Batch]) -> Option<FilledMachine> {
+        let capacities = self.capacities();
+        let shapes = &kinds[batches[0].kind].shapes;
+
+        // `max_by` keeps the last of equals, so the reversal lets the first size win a tie.
+        (0..self.sizes.len())
+            .rev()
+            .filter(|size| capacities[*size] > 0 && shapes[*size].is_some())
+            .map(|size| self.fill(size, kinds, batches))
+            .max_by(|one, other| one.merit.total_cmp(&other.merit))
+    }
+
+    /// Fills one machine of a size with as many tasks of each batch as fit, in the order of the batches.
+    fn fill(&self, size: usize, kinds: &[Kind], batches: &[Batch]) -> FilledMachine {
         let mut free = self.sizes[size].next.capacity;
-        let mut tasks = Vec::new();
+        let mut parts = Vec::new();
         let mut work = 0.0;
         let mut longest_ms = 1;
-        for (position, batch) in batches
-            .iter()
-            .enumerate()
-            .filter(|(_, batch)| batch.tasks > 0)
-        {
+
+        for (position, batch) in batches.iter().enumerate() {
+            if batch.tasks == 0 {
+                continue;
+            }
             let kind = &kinds[batch.kind];
             let Some(shape) = kind.shapes[size].filter(|shape| shape.fits(&free)) else {
                 continue;
             };
-            let count = shape.times(&free).min(batch.tasks);
-            (0..count).for_each(|_| free.subtract(&shape));
-            work += kind.value * count as f64 * kind.run_ms as f64;
+
+            let tasks = shape.times(&free).min(batch.tasks);
+            for _ in 0..tasks {
+                free.subtract(&shape);
+            }
+            work += kind.value * tasks as f64 * kind.run_ms as f64;
             longest_ms = longest_ms.max(kind.run_ms);
-            tasks.push((position, count));
+            parts.push(BatchPart {
+                batch: position,
+                tasks,
+            });
         }
+
         // The machine is paid for until its longest task ends.
         let value = work / longest_ms as f64;
-        Load {
-            size,
-            tasks,
-            merit: value.powf(1.0 + SCALE_EXPONENT) / self.sizes[size].price as f64,
+        let merit = value.powf(1.0 + SCALE_EXPONENT) / self.sizes[size].price as f64;
+        FilledMachine { size, parts, merit }
+    }
+}
+
+impl FilledMachine {
+    /// The job of the first batch of each kind on the machine.
+    fn purpose(&self, batches: &[Batch]) -> MachinePurpose {
+        let mut named_kinds = BTreeSet::new();
+        let mut job_ids = Vec::new();
+        for part in &self.parts {
+            let batch = batches[part.batch];
+            if job_ids.len() < PURPOSE_JOBS && named_kinds.insert(batch.kind) {
+                job_ids.push(batch.job);
+            }
         }
+        MachinePurpose { job_ids }
     }
 }

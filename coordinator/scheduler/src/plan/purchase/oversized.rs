@@ -1,6 +1,6 @@
 //! Machines whose tasks would cost half as much or less on another size.
 
-use super::{Supply, supply_of};
+use super::{Supply, max_request};
 use crate::{
     State,
     resources::{
@@ -15,23 +15,16 @@ impl State {
     pub fn oversized(&self) -> Vec<u64> {
         let sizes = self.sizes();
         let mut found = Vec::new();
+
         for own in &sizes {
-            let machines = own
-                .pool
-                .machines
-                .iter()
-                .filter(|(_, machine)| machine.group == own.group.name);
-            found.extend(
-                machines
-                    .filter_map(|(name, machine)| self.session_on(name, machine))
-                    .filter(|id| {
-                        let session = &self.sessions[id];
-                        session.accepts()
-                            && sizes.iter().any(|other| {
-                                replacements(own, other, &session.holds.used).is_some()
-                            })
-                    }),
-            );
+            for (name, machine) in &own.pool.machines {
+                if machine.group == own.group.name
+                    && let Some(id) = self.session_on(name, machine)
+                    && is_oversized(&self.sessions[&id], own, &sizes)
+                {
+                    found.push(id);
+                }
+            }
         }
         found
     }
@@ -46,67 +39,85 @@ impl State {
         supplies: &[Supply],
     ) -> Option<&str> {
         let session = self.sessions.get(&id)?;
-        self.oldest_grant_ms(session)
-            .filter(|granted_ms| *granted_ms > since_ms)?;
-        if !session.claims.is_empty()
-            || self
-                .reservations()
-                .iter()
-                .any(|one| one.sessions.contains(&id))
-        {
+        if self.oldest_grant_ms(session)? <= since_ms {
             return None;
         }
+
+        let is_reserved = self
+            .reservations()
+            .iter()
+            .any(|reservation| reservation.sessions.contains(&id));
+        if is_reserved || !session.claims.is_empty() {
+            return None;
+        }
+
         let sizes = self.sizes();
         let capacity = self.pool_capacity();
         let own = sizes
             .iter()
             .find(|size| size.name == session.descriptor.pool && *size.group.name == *group)?;
-        let can_replace = |other: &&Size| {
-            let most = supply_of(supplies, other).map_or(0, |at| supplies[at].most);
-            let most = u64::from(most.min(capacity.places(other.name, other.pool)));
-            replacements(own, other, &session.holds.used).is_some_and(|count| count <= most)
-                && self.could_move(session, other)
-        };
-        sizes
-            .iter()
-            .filter(can_replace)
-            .min_by_key(|other| other.price)
-            .map(|other| other.name)
-    }
 
-    fn could_move(&self, session: &Session, other: &Size) -> bool {
-        let could_move = |(id, ordinal): &(u64, u32)| {
-            let job = self.jobs.get(*id)?;
-            let shape = job
-                .records
-                .get(ordinal)?
-                .lease()?
-                .shape(job.settings.shape());
-            Some(
-                job.settings.requirements.nodes == 0
-                    && shape.fits(&other.next.capacity)
-                    && job.settings.requirements.unmet(&other.next).is_none(),
-            )
-        };
-        session
-            .holds
-            .leases
-            .iter()
-            .all(|lease| could_move(lease) == Some(true))
+        let replacing = sizes.iter().filter(|other| {
+            let Some(needed) = replacements(own, other, &session.holds.used) else {
+                return false;
+            };
+            let available =
+                max_request(supplies, other).min(capacity.places(other.name, other.pool));
+            needed <= u64::from(available) && could_move(self, session, other)
+        });
+        let cheapest = replacing.min_by_key(|other| other.price)?;
+        Some(cheapest.name)
     }
 }
 
-/// The number of `other` machines that have the `used` resources, if they cost at most half of `own`.
+/// Whether a worker accepts tasks, and some size could replace its `own` for half the price.
+fn is_oversized(session: &Session, own: &Size, sizes: &[Size]) -> bool {
+    let used = &session.holds.used;
+    session.accepts()
+        && sizes
+            .iter()
+            .any(|other| replacements(own, other, used).is_some())
+}
+
+/// Whether each task of a session could run on a machine of the `other` size. Nodes of multi-node jobs never move.
+fn could_move(state: &State, session: &Session, other: &Size) -> bool {
+    session.holds.leases.iter().all(|(job_id, ordinal)| {
+        let Some(job) = state.jobs.get(*job_id) else {
+            return false;
+        };
+        let Some(lease) = job.records.get(ordinal).and_then(|record| record.lease()) else {
+            return false;
+        };
+
+        let requirements = &job.settings.requirements;
+        let shape = lease.shape(job.settings.shape());
+        requirements.nodes == 0
+            && shape.fits(&other.next.capacity)
+            && requirements.unmet(&other.next).is_none()
+    })
+}
+
+/// The number of `other` machines that have the `used` resources, if they cost at most half of `own` and leave no GPUs idle.
 fn replacements(own: &Size, other: &Size, used: &Shape) -> Option<u64> {
-    let mut count = 1;
-    for resource in Resource::ALL
-        .into_iter()
-        .filter(|resource| used.amount(*resource) > 0)
-    {
-        count = count.max(
-            (used.amount(resource) - 1).checked_div(other.next.capacity.amount(resource))? + 1,
-        );
+    let capacity = &other.next.capacity;
+    if used.gpus == 0 && capacity.gpus > 0 {
+        return None;
     }
-    let wastes_gpus = used.gpus == 0 && other.next.capacity.gpus > 0;
-    (!wastes_gpus && other.price.saturating_mul(count) <= own.price / 2).then_some(count)
+
+    let mut machines = 1;
+    for resource in Resource::ALL {
+        let needed = used.amount(resource);
+        if needed == 0 {
+            continue;
+        }
+
+        let per_machine = capacity.amount(resource);
+        if per_machine == 0 {
+            return None;
+        }
+        machines = needed.div_ceil(per_machine).max(machines);
+    }
+
+    let is_half_price = other.price.saturating_mul(machines) <= own.price / 2;
+    is_half_price.then_some(machines)
 }

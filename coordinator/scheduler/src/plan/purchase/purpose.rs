@@ -5,107 +5,162 @@ use std::collections::BTreeMap;
 
 use crate::{
     job::Job,
-    plan::{Planner, Worker, WorkerLifetime, lanes::Head},
+    plan::{
+        Planner, Worker, WorkerLifetime,
+        grants::{Allotment, GrantKind},
+        lanes::Head,
+    },
     resources::{requirements::Constraint, shape::Shape},
 };
 
+/// The jobs for which a machine's size was chosen, one for each kind of task.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::plan) struct Purpose<'a> {
+    /// The position of the machine's worker.
+    pub worker: usize,
+    pub job_ids: &'a [u64],
+}
+
 /// Jobs that agree in this need the same machines, so they keep their usual order on a new one.
-fn needs(job: &Job) -> (&[Shape], &[Constraint]) {
-    (
-        &job.settings.requirements.shapes,
-        &job.settings.requirements.constraints,
-    )
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct MachineNeeds<'s> {
+    shapes: &'s [Shape],
+    constraints: &'s [Constraint],
+}
+
+impl<'s> MachineNeeds<'s> {
+    fn of(job: &'s Job) -> Self {
+        let requirements = &job.settings.requirements;
+        Self {
+            shapes: &requirements.shapes,
+            constraints: &requirements.constraints,
+        }
+    }
+
+    fn fit_into(&self, free: &Shape) -> bool {
+        self.shapes.iter().any(|shape| shape.fits(free))
+    }
 }
 
 impl<'s> Planner<'s> {
     /// Serves the purposes of the machines that have joined and have run nothing yet.
     pub(in crate::plan) fn serve_new_machines(&mut self) {
         let state = self.state;
-        let is_new = |worker: &Worker| {
-            let is_empty = worker.lifetime == WorkerLifetime::Pooled && worker.leases == 0;
-            is_empty && {
-                let health = &state.sessions[&worker.session].health;
-                health.succeeded_ms.is_none() && health.failing_since_ms == 0
-            }
-        };
-        if state.pools.len() < 2 || !self.workers.iter().any(is_new) {
+        // Sizes are chosen only among several pools.
+        if state.pools.len() < 2
+            || !self
+                .workers
+                .iter()
+                .any(|worker| self.is_unused_machine(worker))
+        {
             return;
         }
-        let machines = state.pools.values().flat_map(|pool| &pool.machines);
-        let new = machines
-            .filter(|(_, machine)| !machine.purpose.is_empty())
-            .filter_map(|(name, machine)| {
-                let position = self.position_of(state.session_on(name, machine)?)?;
-                is_new(&self.workers[position]).then_some((position, &*machine.purpose))
-            });
-        let new: Vec<_> = new.collect();
-        self.serve_purposes(&new);
+
+        let mut purposes = Vec::new();
+        for (name, machine) in state.pools.values().flat_map(|pool| &pool.machines) {
+            if !machine.purpose.is_empty()
+                && let Some(session) = state.session_on(name, machine)
+                && let Some(worker) = self.position_of(session)
+                && self.is_unused_machine(&self.workers[worker])
+            {
+                purposes.push(Purpose {
+                    worker,
+                    job_ids: &machine.purpose,
+                });
+            }
+        }
+        self.serve_purposes(&purposes);
     }
 
-    /// Fills the worker at each position with tasks like those of its first job, then of its second, and so on.
-    pub(in crate::plan) fn serve_purposes(&mut self, purposes: &[(usize, &[u64])]) {
-        let state = self.state;
-        for rank in 0..purposes
-            .iter()
-            .map(|(_, jobs)| jobs.len())
-            .max()
-            .unwrap_or_default()
-        {
-            let mut workers: BTreeMap<_, Vec<usize>> = BTreeMap::new();
-            for (position, jobs) in purposes.iter().rev() {
-                if let Some(job) = jobs.get(rank).and_then(|id| state.jobs.get(*id)) {
-                    workers.entry(needs(job)).or_default().push(*position);
-                }
-            }
+    fn is_unused_machine(&self, worker: &Worker) -> bool {
+        worker.lifetime == WorkerLifetime::Pooled && self.is_unused(worker)
+    }
+
+    /// Fills each worker with tasks like those of its purpose's first job, then of its second, and so on.
+    pub(in crate::plan) fn serve_purposes(&mut self, purposes: &[Purpose]) {
+        let rounds = purposes.iter().map(|purpose| purpose.job_ids.len()).max();
+
+        for round in 0..rounds.unwrap_or_default() {
+            let mut stacks = self.workers_by_needs(purposes, round);
             self.walk(|planner, head, offered| {
-                let Some(open) = workers.get_mut(&needs(planner.job(head.job_id()))) else {
+                let needs = MachineNeeds::of(planner.job(head.job_id()));
+                let Some(stack) = stacks.get_mut(&needs) else {
                     return 0;
                 };
-                let mut granted = 0;
-                for position in open.iter().rev() {
-                    granted += planner.grant_on(*position, head, offered - granted);
-                    if granted == offered {
-                        break;
-                    }
+
+                let granted = planner.grant_on_stack(stack, head, offered);
+                while let Some(top) = stack.last()
+                    && !needs.fit_into(&planner.workers[*top].free)
+                {
+                    stack.pop();
                 }
-                let shapes = needs(planner.job(head.job_id())).0;
-                while open
-                    .pop_if(|at| {
-                        !shapes
-                            .iter()
-                            .any(|shape| shape.fits(&planner.workers[*at].free))
-                    })
-                    .is_some()
-                {}
                 granted
             });
         }
     }
 
-    /// Grants up to `most` tasks on one worker, and returns their number.
-    fn grant_on(&mut self, position: usize, head: &Head<'s>, most: u64) -> u64 {
-        let requirements = &*head.bucket.requirements;
+    /// The positions of the workers, by the needs of their purpose's job for this round. Each list is a stack with the first
+    /// worker on top, so that full workers can be popped.
+    fn workers_by_needs(
+        &self,
+        purposes: &[Purpose],
+        round: usize,
+    ) -> BTreeMap<MachineNeeds<'s>, Vec<usize>> {
+        let mut stacks: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for purpose in purposes.iter().rev() {
+            if let Some(&job_id) = purpose.job_ids.get(round)
+                && let Some(job) = self.state.jobs.get(job_id)
+            {
+                stacks
+                    .entry(MachineNeeds::of(job))
+                    .or_default()
+                    .push(purpose.worker);
+            }
+        }
+        stacks
+    }
+
+    /// Grants up to `most` tasks on a stack of workers, from its top down, and returns their number.
+    fn grant_on_stack(&mut self, stack: &[usize], head: &Head<'s>, most: u64) -> u64 {
+        let mut granted = 0;
+        for position in stack.iter().rev() {
+            granted += self.grant_on(*position, head, most - granted);
+            if granted == most {
+                break;
+            }
+        }
+        granted
+    }
+
+    /// Grants up to `wanted` tasks on one worker, with the first alternative that fits there, and returns their number.
+    fn grant_on(&mut self, position: usize, head: &Head<'s>, wanted: u64) -> u64 {
+        let requirements = head.requirements();
         let worker = &self.workers[position];
-        let fits = |shape: &Shape| {
+        let first_fitting = requirements.shapes.iter().position(|shape| {
             shape.fits(&worker.free)
                 && worker.could_hold(requirements, shape)
                 && self.allowance(head, shape) > 0
-        };
-        let Some(alternative) = requirements.shapes.iter().position(fits) else {
+        });
+        let Some(alternative) = first_fitting else {
             return 0;
         };
+
         let job = self.contender(head.job_id(), requirements);
         let shape = &requirements.shapes[alternative];
-        let most = most
+        let most = wanted
             .min(self.allowance(head, shape))
             .min(self.tasks_left as u64) as usize;
-        let mut count = 0;
-        while count < most && self.has_capacity(&job, &self.workers[position], shape) {
-            let worker = &mut self.workers[position];
-            worker.free.subtract(shape);
-            worker.leases += 1;
-            count += 1;
+
+        let mut tasks = 0;
+        while tasks < most && self.has_capacity(&job, &self.workers[position], shape) {
+            self.workers[position].lease(shape);
+            tasks += 1;
         }
-        self.hand_out(head, &[(position, count)], alternative, false)
+
+        let allotment = Allotment {
+            worker: position,
+            tasks,
+        };
+        self.hand_out(head, &[allotment], alternative, GrantKind::Now)
     }
 }

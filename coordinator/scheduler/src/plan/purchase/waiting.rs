@@ -3,25 +3,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    job::Job,
-    plan::{Planner, lanes::Head, machines::run_time},
+    plan::{
+        Planner,
+        grants::GrantKind,
+        lanes::Head,
+        machines::{queued_work_ms, run_time},
+    },
     resources::{
-        pools::{Size, shapes_on},
+        pools::{Pool, Size, shapes_on},
         requirements::Requirements,
         shape::Shape,
     },
+    state::indexes::ReadyQueue,
 };
 
 /// The kinds of task that one decision considers. Beyond as many batches, tasks join the last batch of their kind.
 const KINDS: usize = 256;
-/// The tasks that one decision considers, of one kind and in all.
-const TASKS: (u64, u64) = (4_096, 16_384);
+/// The tasks of one kind that one decision considers.
+const MAX_TASKS_OF_A_KIND: u64 = 4_096;
+/// The tasks that one decision considers in all. Beyond this, each turn still counts one task.
+const MAX_TASKS: u64 = 16_384;
 /// The turns after which a kind gives way to those behind it.
 const TURNS_OF_A_KIND: usize = 1_024;
 /// The jobs of a bucket from which its work is extrapolated.
 const SAMPLED_JOBS: usize = 64;
 /// The running tasks that are counted. Missing some only makes the pools grow sooner.
 const COUNTED_LEASES: usize = 8_192;
+/// A kind is stalled if no task has started for this many boot times, nor within its backlog.
+const STALLED_BOOTS: u64 = 2;
 
 /// Tasks with the same requirements.
 #[derive(Debug)]
@@ -73,11 +82,29 @@ struct Service {
     last_grant_ms: u64,
 }
 
+/// Whether tasks may be left in a pool's backlog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Urgency {
+    Normal,
+    /// The tasks are being evicted, could evict others, or have grown in memory.
+    Urgent,
+}
+
+/// What one size of machine can do for a kind.
+struct SizeFit<'s> {
+    pool: &'s Pool,
+    /// A task's hourly cost on a machine that is full of such tasks.
+    cost_per_task: f64,
+    /// The tasks on all machines of the size that may be started.
+    tasks: u64,
+}
+
 struct Survey<'s, 'a> {
     sizes: &'a [Size<'s>],
     /// The room of each size, in machines.
     capacities: &'a [u32],
     now_ms: u64,
+    /// The position of each kind in `found`.
     positions: BTreeMap<&'s Requirements, usize>,
     tasks: u64,
     /// The jobs that lack a machine, and not a quota or a place below their own limit.
@@ -102,229 +129,310 @@ impl<'s> Waiting<'s> {
             jobs: BTreeSet::new(),
             found: Self::default(),
         };
-        let victims = planner.place_victims();
+
+        let unplaced_victims = planner.place_victims();
         planner.walk(|planner, head, offered| survey.take(planner, head, offered));
-        for id in victims {
-            let job = planner.job(id);
-            if let Some(kind) = survey.kind_of(&planner, id, &job.settings.requirements) {
-                survey.add(
-                    &planner,
-                    Batch {
-                        kind,
-                        job: id,
-                        tasks: 1,
-                    },
-                    true,
-                );
-            }
+        for job_id in unplaced_victims {
+            survey.add_victim(&planner, job_id);
         }
+
         let services = survey.services(&planner);
-        let Self {
-            kinds,
-            due,
-            backlog,
-            ..
-        } = &mut survey.found;
-        let mut worth: Vec<u64> = kinds
+        let mut waiting = survey.found;
+        waiting.split_off_backlog(&services, now_ms);
+        waiting
+    }
+
+    /// Moves the tasks that aren't worth a machine's start from `due` to `backlog`. The earliest of each kind stay due.
+    fn split_off_backlog(&mut self, services: &[Service], now_ms: u64) {
+        let mut worth_by_kind: Vec<u64> = self
+            .kinds
             .iter()
             .zip(services)
-            .map(|(kind, service)| kind.worth(service, now_ms))
+            .map(|(kind, service)| kind.tasks_worth_machines(service, now_ms))
             .collect();
-        for batch in due {
-            let tasks = batch.tasks.min(worth[batch.kind]);
-            worth[batch.kind] -= tasks;
-            backlog.push(Batch {
-                tasks: batch.tasks - tasks,
+
+        for batch in &mut self.due {
+            let due_tasks = batch.tasks.min(worth_by_kind[batch.kind]);
+            worth_by_kind[batch.kind] -= due_tasks;
+
+            self.backlog.push(Batch {
+                tasks: batch.tasks - due_tasks,
                 ..*batch
             });
-            batch.tasks = tasks;
+            batch.tasks = due_tasks;
         }
-        survey.found
+    }
+
+    /// Appends due tasks. They join the last batch if it is of their kind, and any batch of their kind once there are many.
+    fn push_due(&mut self, batch: Batch) {
+        let reach = if self.due.len() < KINDS {
+            1
+        } else {
+            self.due.len()
+        };
+        let mut newest_first = self.due.iter_mut().rev().take(reach);
+
+        match newest_first.find(|earlier| earlier.kind == batch.kind) {
+            Some(earlier) => earlier.tasks += batch.tasks,
+            None => self.due.push(batch),
+        }
+    }
+
+    fn note_wait(&mut self, wait_ms: u64) {
+        let (shortest_ms, longest_ms) = self.waited_ms.unwrap_or((wait_ms, wait_ms));
+        self.waited_ms = Some((shortest_ms.min(wait_ms), longest_ms.max(wait_ms)));
     }
 }
 
 impl Kind<'_> {
     /// The further tasks that must run at once for the queued work to end within the backlog.
-    fn worth(&self, service: Service, now_ms: u64) -> u64 {
-        if service.running > 0
-            && now_ms >= service.last_grant_ms + self.backlog_ms.max(2 * self.boot_ms)
-        {
+    fn tasks_worth_machines(&self, service: &Service, now_ms: u64) -> u64 {
+        let stall_ms = self.backlog_ms.max(STALLED_BOOTS * self.boot_ms);
+        if service.running > 0 && now_ms >= service.last_grant_ms + stall_ms {
             // No task has started for so long that the estimates can't be trusted.
             return u64::MAX;
         }
-        let needed = service
-            .queued_work_ms
-            .div_ceil(self.backlog_ms.max(self.boot_ms).max(1));
-        needed
-            .saturating_sub(service.running + service.planned)
-            .max(self.urgent)
+
+        let horizon_ms = self.backlog_ms.max(self.boot_ms).max(1);
+        let needed = service.queued_work_ms.div_ceil(horizon_ms);
+        let lacking = needed.saturating_sub(service.running + service.planned);
+        lacking.max(self.urgent)
+    }
+
+    /// Rules out the sizes on which a task would take another shape, if a size with this shape can grow.
+    fn narrow_to(&mut self, shape: Shape, capacities: &[u32]) {
+        let mut sizes = self.shapes.iter().zip(capacities);
+        let can_grow = sizes.any(|(on_size, machines)| *on_size == Some(shape) && *machines > 0);
+        if !can_grow {
+            return;
+        }
+
+        for on_size in &mut self.shapes {
+            if *on_size != Some(shape) {
+                *on_size = None;
+            }
+        }
+    }
+
+    /// Counts a turn in which tasks were taken. After too many turns, no further task of the kind counts.
+    fn count_turn(&mut self, tasks: u64) {
+        self.turns += 1;
+        if self.turns < TURNS_OF_A_KIND {
+            self.countable -= tasks;
+        } else {
+            self.countable = 0;
+        }
     }
 }
 
 impl<'s> Survey<'s, '_> {
+    /// Counts up to `offered` tasks of a head as waiting for a machine, and returns their number.
     fn take(&mut self, planner: &mut Planner<'s>, head: &Head<'s>, offered: u64) -> u64 {
-        let id = head.job_id();
-        let requirements = &*head.bucket.requirements;
-        // A plan that has run out of steps may have left room unused.
-        let is_cut_short = planner.steps_left == 0 || planner.tasks_left == 0;
-        let Some(position) = self.kind_of(planner, id, requirements) else {
+        let job_id = head.job_id();
+        let requirements = head.requirements();
+        let Some(position) = self.kind_of(planner, job_id, requirements) else {
             return 0;
         };
         let kind = &mut self.found.kinds[position];
-        if is_cut_short && kind.turns == 0 && planner.has_capacity_for(requirements) {
+
+        // A plan that has run out of steps may have left capacity unused.
+        if planner.is_out_of_budget() && kind.turns == 0 && planner.has_capacity_for(requirements) {
             return 0;
         }
-        let is_open = |shape: &Shape| {
-            kind.shapes.contains(&Some(*shape)) && planner.allowance(head, shape) > 0
-        };
-        let Some(alternative) = requirements.shapes.iter().position(is_open) else {
-            return 0;
-        };
+
         // Of a job's alternatives, the first that a pool can serve decides.
-        let shape = requirements.shapes[alternative];
-        let has_capacity =
-            |(own, capacity): (&Option<Shape>, &u32)| *own == Some(shape) && *capacity > 0;
-        if kind.shapes.iter().zip(self.capacities).any(has_capacity) {
-            kind.shapes
-                .iter_mut()
-                .for_each(|own| *own = own.filter(|own| *own == shape));
-        }
-        let countable = kind
-            .countable
-            .min(TASKS.1.saturating_sub(self.tasks).max(1));
-        let tasks = offered.min(planner.allowance(head, &shape)).min(countable);
-        kind.turns += 1;
-        kind.countable = if kind.turns < TURNS_OF_A_KIND {
-            kind.countable - tasks
-        } else {
-            0
+        let first_served = requirements.shapes.iter().position(|shape| {
+            kind.shapes.contains(&Some(*shape)) && planner.allowance(head, shape) > 0
+        });
+        let Some(alternative) = first_served else {
+            return 0;
         };
-        planner.count_load(head, tasks as u32, alternative, false);
-        let is_urgent = head.grown.is_some() || planner.state.has_eviction_right(planner.job(id));
+        let shape = requirements.shapes[alternative];
+        kind.narrow_to(shape, self.capacities);
+
+        let left_in_decision = MAX_TASKS.saturating_sub(self.tasks).max(1);
+        let tasks = offered
+            .min(planner.allowance(head, &shape))
+            .min(kind.countable)
+            .min(left_in_decision);
+        kind.count_turn(tasks);
+        planner.count_load(head, tasks as u32, alternative, GrantKind::Now);
+
+        let urgency =
+            if head.grown.is_some() || planner.state.has_eviction_right(planner.job(job_id)) {
+                Urgency::Urgent
+            } else {
+                Urgency::Normal
+            };
         self.add(
             planner,
             Batch {
                 kind: position,
-                job: id,
+                job: job_id,
                 tasks,
             },
-            is_urgent,
+            urgency,
         );
         tasks
     }
 
-    /// The position of a task's kind; `None` if no size suits it.
+    /// Counts a task that is being evicted, and for which no worker has capacity.
+    fn add_victim(&mut self, planner: &Planner<'s>, job_id: u64) {
+        let requirements = &planner.job(job_id).settings.requirements;
+        if let Some(kind) = self.kind_of(planner, job_id, requirements) {
+            self.add(
+                planner,
+                Batch {
+                    kind,
+                    job: job_id,
+                    tasks: 1,
+                },
+                Urgency::Urgent,
+            );
+        }
+    }
+
+    fn add(&mut self, planner: &Planner, batch: Batch, urgency: Urgency) {
+        let wait_ms = planner.state.waited_ms(planner.job(batch.job), self.now_ms);
+        self.found.note_wait(wait_ms);
+
+        if urgency == Urgency::Urgent {
+            self.found.kinds[batch.kind].urgent += batch.tasks;
+        }
+        self.tasks += batch.tasks;
+        self.jobs.insert(batch.job);
+        self.found.push_due(batch);
+    }
+
+    /// The position of a task's kind, which is added if it is new. `None` if no size suits it, or there are too many kinds.
     fn kind_of(
         &mut self,
         planner: &Planner<'s>,
-        id: u64,
+        job_id: u64,
         requirements: &'s Requirements,
     ) -> Option<usize> {
-        if self.positions.contains_key(requirements) || self.positions.len() >= KINDS {
-            return self.positions.get(requirements).copied();
+        if let Some(position) = self.positions.get(requirements) {
+            return Some(*position);
         }
+        if self.positions.len() >= KINDS {
+            return None;
+        }
+
+        let kind = self.new_kind(planner, job_id, requirements)?;
+        let position = self.found.kinds.len();
+        self.found.kinds.push(kind);
+        self.positions.insert(requirements, position);
+        Some(position)
+    }
+
+    /// The kind of a job's tasks; `None` if no size suits them.
+    fn new_kind(
+        &self,
+        planner: &Planner<'s>,
+        job_id: u64,
+        requirements: &'s Requirements,
+    ) -> Option<Kind<'s>> {
+        // A pool whose places are reserved for another job doesn't grow for this one.
+        let contender = planner.contender(job_id, requirements);
         let mut shapes = shapes_on(self.sizes, requirements);
-        let contender = planner.contender(id, requirements);
         for (size, shape) in self.sizes.iter().zip(&mut shapes) {
-            shape.take_if(|_| planner.keeper_of_places(&contender, size.name).is_some());
+            if shape.is_some() && planner.keeper_of_places(&contender, size.name).is_some() {
+                *shape = None;
+            }
         }
-        let suited = self.sizes.iter().zip(&shapes).zip(self.capacities);
-        let suited = suited.filter_map(|((size, shape), capacity)| {
-            Some((
-                size,
-                (*shape)?.times(&size.next.capacity).min(TASKS.0),
-                *capacity,
-            ))
-        });
-        let costs = suited
+
+        let fits = shapes
+            .iter()
+            .enumerate()
+            .filter_map(|(size, shape)| Some(self.fit(size, shape.as_ref()?)));
+        let cheapest = fits
             .clone()
-            .map(|(size, times, _)| (size.price as f64 / times as f64, size.pool));
-        let (value, pool) = costs.min_by(|one, other| one.0.total_cmp(&other.0))?;
-        // One more task than there is room for shows that a limit is in the way.
-        let countable = suited
-            .map(|(_, times, capacity)| times * u64::from(capacity))
-            .sum::<u64>()
-            + 1;
-        self.positions.insert(requirements, self.found.kinds.len());
-        self.found.kinds.push(Kind {
+            .min_by(|one, other| one.cost_per_task.total_cmp(&other.cost_per_task))?;
+        // One more task than there is capacity for shows that a limit is in the way.
+        let countable = fits.map(|fit| fit.tasks).sum::<u64>() + 1;
+
+        Some(Kind {
             requirements,
             shapes,
-            value,
-            run_ms: run_time(planner.job(id), self.now_ms),
-            boot_ms: pool.boot_ms,
-            backlog_ms: pool.backlog_ms,
-            countable: countable.min(TASKS.0),
+            value: cheapest.cost_per_task,
+            run_ms: run_time(planner.job(job_id), self.now_ms),
+            boot_ms: cheapest.pool.boot_ms,
+            backlog_ms: cheapest.pool.backlog_ms,
+            countable: countable.min(MAX_TASKS_OF_A_KIND),
             turns: 0,
             urgent: 0,
-        });
-        Some(self.found.kinds.len() - 1)
+        })
     }
 
-    fn add(&mut self, planner: &Planner, batch: Batch, is_urgent: bool) {
-        let Waiting {
-            kinds,
-            due,
-            waited_ms,
-            ..
-        } = &mut self.found;
-        let kind = &mut kinds[batch.kind];
-        let job = planner.job(batch.job);
-        let wait_ms = planner.state.waited_ms(job, self.now_ms);
-        let (shortest_ms, longest_ms) = waited_ms.unwrap_or((wait_ms, wait_ms));
-        *waited_ms = Some((shortest_ms.min(wait_ms), longest_ms.max(wait_ms)));
-        kind.urgent += if is_urgent { batch.tasks } else { 0 };
-        self.tasks += batch.tasks;
-        self.jobs.insert(batch.job);
-        let reach = if due.len() < KINDS { 1 } else { due.len() };
-        match due
-            .iter_mut()
-            .rev()
-            .take(reach)
-            .find(|last| last.kind == batch.kind)
-        {
-            Some(last) => last.tasks += batch.tasks,
-            None => due.push(batch),
+    /// What the size at this position can do for tasks of a shape.
+    fn fit(&self, position: usize, shape: &Shape) -> SizeFit<'s> {
+        let size = &self.sizes[position];
+        let tasks_per_machine = shape.times(&size.next.capacity).min(MAX_TASKS_OF_A_KIND);
+
+        SizeFit {
+            pool: size.pool,
+            cost_per_task: size.price as f64 / tasks_per_machine as f64,
+            tasks: tasks_per_machine * u64::from(self.capacities[position]),
         }
     }
 
+    /// The service of each kind, in the order of the kinds.
     fn services(&self, planner: &Planner) -> Vec<Service> {
-        let state = planner.state;
         let mut services = vec![Service::default(); self.found.kinds.len()];
         if services.is_empty() {
             return services;
         }
-        for (bucket, line) in &state.indexes.ready {
-            let Some(position) = self.positions.get(&*bucket.requirements) else {
-                continue;
-            };
-            let work_ms = |job: &Job| {
-                u64::from(job.counts.pending).saturating_mul(run_time(job, self.now_ms))
-            };
-            let sample = line
-                .iter()
-                .take(SAMPLED_JOBS)
-                .map(|(_, id)| work_ms(planner.job(id)));
-            let sum_ms = sample
-                .fold(0, u64::saturating_add)
-                .saturating_mul(line.len() as u64);
-            let total_ms = &mut services[*position].queued_work_ms;
-            *total_ms = total_ms.saturating_add(sum_ms / line.len().clamp(1, SAMPLED_JOBS) as u64);
-        }
-        for run in &planner.grants {
-            if let Some(position) = self
-                .positions
-                .get(&*planner.job(run.job_id).settings.requirements)
-            {
-                services[*position].planned += run.tasks.map_or(0, |tasks| u64::from(tasks.count));
+
+        self.add_queued_work(planner, &mut services);
+        self.add_planned_tasks(planner, &mut services);
+        self.add_running_tasks(planner, &mut services);
+        services
+    }
+
+    fn add_queued_work(&self, planner: &Planner, services: &mut [Service]) {
+        for (bucket, line) in &planner.state.indexes.ready {
+            if let Some(position) = self.positions.get(&*bucket.requirements) {
+                let service = &mut services[*position];
+                let work_ms = self.estimated_work_ms(planner, line);
+                service.queued_work_ms = service.queued_work_ms.saturating_add(work_ms);
             }
         }
-        let sessions = state.sessions.values().filter(|session| session.accepts());
-        for (id, ordinal) in sessions
-            .flat_map(|session| &session.holds.leases)
-            .take(COUNTED_LEASES)
-        {
-            let job = planner.job(*id);
-            if self.jobs.contains(id)
+    }
+
+    /// The run time of all queued tasks of a bucket, extrapolated from its first jobs.
+    fn estimated_work_ms(&self, planner: &Planner, line: &ReadyQueue) -> u64 {
+        let mut sample_ms = 0u64;
+        for (_, job_id) in line.iter().take(SAMPLED_JOBS) {
+            sample_ms = sample_ms.saturating_add(queued_work_ms(planner.job(job_id), self.now_ms));
+        }
+
+        let sampled_jobs = line.len().clamp(1, SAMPLED_JOBS);
+        sample_ms.saturating_mul(line.len() as u64) / sampled_jobs as u64
+    }
+
+    fn add_planned_tasks(&self, planner: &Planner, services: &mut [Service]) {
+        for run in &planner.grants {
+            let requirements = &*planner.job(run.job_id).settings.requirements;
+            if let Some(position) = self.positions.get(requirements)
+                && let Some(tasks) = run.tasks
+            {
+                services[*position].planned += u64::from(tasks.count);
+            }
+        }
+    }
+
+    /// Counts the leases of the jobs that wait for machines, and finds the last grant of each kind.
+    fn add_running_tasks(&self, planner: &Planner, services: &mut [Service]) {
+        let sessions = planner
+            .state
+            .sessions
+            .values()
+            .filter(|session| session.accepts());
+        let leases = sessions.flat_map(|session| &session.holds.leases);
+
+        for (job_id, ordinal) in leases.take(COUNTED_LEASES) {
+            let job = planner.job(*job_id);
+            if self.jobs.contains(job_id)
                 && let Some(position) = self.positions.get(&*job.settings.requirements)
                 && let Some(lease) = job.records.get(ordinal).and_then(|record| record.lease())
             {
@@ -333,17 +441,17 @@ impl<'s> Survey<'s, '_> {
                 service.last_grant_ms = service.last_grant_ms.max(lease.granted_ms);
             }
         }
-        services
     }
 }
 
 impl Planner<'_> {
+    /// Whether some worker could still take a task with these requirements.
     fn has_capacity_for(&self, requirements: &Requirements) -> bool {
-        let fits = |shape| {
-            self.workers.iter().any(|worker| {
+        requirements.shapes.iter().any(|shape| {
+            let mut workers = self.workers.iter();
+            workers.any(|worker| {
                 worker.fits(requirements, shape) && worker.could_hold(requirements, shape)
             })
-        };
-        requirements.shapes.iter().any(fits)
+        })
     }
 }

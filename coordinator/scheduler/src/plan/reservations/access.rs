@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{PlannedReservation, Start};
+use super::{PlannedReservation, Start, start::NO_TIME_LIMIT};
 use crate::{
     State,
     plan::{Planner, Worker, lanes::Head},
@@ -18,6 +18,8 @@ const CHILD_WAIT_MS: u64 = 3_000;
 const CHILDREN: usize = 64;
 /// The most such jobs in all.
 const ALL_CHILDREN: usize = 1_024;
+/// The turn of a job that isn't submitted yet: behind all others of the default priority.
+const UNSUBMITTED_TURN: QueuePosition = (0, u64::MAX);
 
 /// A job that wants room.
 #[derive(Debug, Clone, Copy)]
@@ -34,6 +36,41 @@ impl<'a> Contender<'a> {
     pub fn queue(&self) -> &'a str {
         &self.requirements.queue
     }
+
+    pub fn is_multi_node(&self) -> bool {
+        self.requirements.nodes > 0
+    }
+
+    /// The number of tasks that must start together: all nodes of a multi-node job, and otherwise one.
+    pub fn tasks_at_once(&self) -> u32 {
+        self.requirements.nodes.max(1)
+    }
+}
+
+/// The reservations in which a job looks for capacity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::plan) enum ReservationScope {
+    Own,
+    /// All that the job passes, including its own.
+    Yielding,
+}
+
+/// Reserved capacity in which a task may start.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::plan) struct ReservedSlot {
+    /// The worker's position.
+    worker: usize,
+    /// The job's alternative that fits there.
+    alternative: usize,
+}
+
+/// A job that may use reserved capacity.
+#[derive(Debug, Clone, Copy)]
+struct EntitledJob {
+    job_id: u64,
+    grown: Option<u32>,
+    /// The reservation is the job's own. Otherwise a task in the way of one has submitted the job.
+    is_holder: bool,
 }
 
 /// A reservation that keeps a job out.
@@ -60,10 +97,12 @@ pub(crate) struct Barriers {
 impl State {
     /// The expected start of a job that has a reservation.
     pub(crate) fn expected_start(&self, id: u64) -> Option<Start> {
-        self.reservations().iter().find(|one| one.job_id == id)?;
-        Planner::of_responsive(self)
-            .reservation_of(id)
-            .map(|held| held.choice.start)
+        if !self.reservations().iter().any(|stored| stored.job_id == id) {
+            return None;
+        }
+
+        let planner = Planner::of_responsive(self);
+        Some(planner.reservation_of(id)?.choice.start)
     }
 
     /// Asks the planner which reservations keep a job out.
@@ -76,108 +115,158 @@ impl State {
         if self.reservations().is_empty() || !self.queues.contains_key(&*requirements.queue) {
             return Barriers::default();
         }
+
         let planner = Planner::of_responsive(self);
-        let job = Contender {
-            turn,
-            ..planner.contender(id, requirements)
-        };
-        let barrier = |held: &PlannedReservation| Barrier {
-            job: held.holder.job,
-            outranks: Some(held.holder.standing).filter(|standing| *standing > job.standing),
-            backfill_ms: held.choice.start.backfill_ms - self.time_ms,
-        };
-        // The job is kept out only if each of its alternatives is, and a time limit has to suit every reservation.
-        let on = |worker: &Worker| {
-            let shapes = requirements.shapes.iter().filter(|shape| {
-                shape.fits(&worker.free) && requirements.unmet(worker.descriptor).is_none()
-            });
-            let held = shapes.map(|shape| {
-                worker
-                    .barrier(requirements, shape, |held| planner.passes(&job, held))
-                    .map(barrier)
-            });
-            let binding = worker
-                .reserved
-                .iter()
-                .filter(|kept| !planner.passes(&job, &kept.reservation));
-            let backfill_ms = binding
-                .map(|kept| barrier(&kept.reservation).backfill_ms)
-                .min()?;
-            Some((
-                worker.session,
-                Barrier {
-                    backfill_ms,
-                    ..held.min()??
-                },
-            ))
-        };
-        let mut pools = self.pools.keys().filter(|pool| self.fits_machine(id, pool));
+        let mut job = planner.contender(id, requirements);
+        job.turn = turn;
+
+        let mut by_session = BTreeMap::new();
+        for worker in &planner.workers {
+            if let Some(barrier) = planner.barrier_on_worker(&job, worker) {
+                by_session.insert(worker.session, barrier);
+            }
+        }
+
         Barriers {
-            by_session: planner.workers.iter().filter_map(on).collect(),
-            of_limit: requirements
-                .shapes
-                .iter()
-                .map(|shape| planner.allowance_of(&job, shape).1.map(barrier))
-                .min()
-                .flatten(),
-            of_places: pools
-                .find_map(|pool| planner.keeper_of_places(&job, pool))
-                .map(barrier),
+            by_session,
+            of_limit: planner.barrier_of_limit(&job),
+            of_places: planner.barrier_of_places(&job),
         }
     }
 }
 
+/// The barrier that keeps a job out, given one for each of its alternatives. There is none if any alternative has none.
+fn barrier_of_all(alternatives: impl Iterator<Item = Option<Barrier>>) -> Option<Barrier> {
+    // `None` is less than any barrier.
+    alternatives.min().flatten()
+}
+
 impl<'s> Planner<'s> {
+    /// The reservation that keeps a job from the free capacity of a worker.
+    fn barrier_on_worker(&self, job: &Contender, worker: &Worker) -> Option<Barrier> {
+        // A time limit has to suit every reservation that the job doesn't pass.
+        let backfill_ms = worker
+            .reserved
+            .iter()
+            .filter(|reserved| !self.passes(job, &reserved.reservation))
+            .map(|reserved| self.as_barrier(job, &reserved.reservation).backfill_ms)
+            .min()?;
+
+        let requirements = job.requirements;
+        if requirements.unmet(worker.descriptor).is_some() {
+            return None;
+        }
+
+        let fitting_shapes = requirements
+            .shapes
+            .iter()
+            .filter(|shape| shape.fits(&worker.free));
+        let barrier = barrier_of_all(fitting_shapes.map(|shape| {
+            let reservation =
+                worker.barrier(requirements, shape, |other| self.passes(job, other))?;
+            Some(self.as_barrier(job, reservation))
+        }))?;
+        Some(Barrier {
+            backfill_ms,
+            ..barrier
+        })
+    }
+
+    /// The reservation that keeps a job from a quota, a queue limit or licenses.
+    fn barrier_of_limit(&self, job: &Contender) -> Option<Barrier> {
+        barrier_of_all(job.requirements.shapes.iter().map(|shape| {
+            let reservation = self.allowance_of(job, shape).blocked_by?;
+            Some(self.as_barrier(job, reservation))
+        }))
+    }
+
+    /// The first reservation that keeps a suitable pool from growing for a job.
+    fn barrier_of_places(&self, job: &Contender) -> Option<Barrier> {
+        let reservation = self
+            .state
+            .pools
+            .keys()
+            .filter(|pool| self.state.fits_machine(job.job, pool))
+            .find_map(|pool| self.keeper_of_places(job, pool))?;
+        Some(self.as_barrier(job, reservation))
+    }
+
+    /// Describes a reservation for a job that it keeps out.
+    fn as_barrier(&self, job: &Contender, reservation: &PlannedReservation) -> Barrier {
+        let standing = reservation.holder.standing;
+        Barrier {
+            job: reservation.holder.job,
+            outranks: (standing > job.standing).then_some(standing),
+            backfill_ms: reservation.choice.start.backfill_ms - self.state.time_ms,
+        }
+    }
+
+    /// A job with its standing at this point of the plan. The job need not exist.
     pub(in crate::plan) fn contender<'a>(
         &self,
-        job: u64,
+        job_id: u64,
         requirements: &'a Requirements,
     ) -> Contender<'a>
     where
         's: 'a,
     {
-        let standing = self.state.queues[&*requirements.queue].standing(
-            &self.loads[&*requirements.queue].0,
-            requirements.shape(),
-            requirements.nodes,
-        );
-        let settings = self.state.jobs.get(job).map(|job| &job.settings);
-        let (owner, turn) = settings.map_or(("", (0, u64::MAX)), |settings| {
-            (&*settings.owner, turn_of(settings, job))
-        });
-        Contender {
-            job,
-            owner,
+        let mut contender = Contender {
+            job: job_id,
+            owner: "",
             requirements,
-            standing,
-            turn,
+            standing: self.standing_of(requirements),
+            turn: UNSUBMITTED_TURN,
+        };
+
+        if let Some(job) = self.state.jobs.get(job_id) {
+            contender.owner = &job.settings.owner;
+            contender.turn = turn_of(&job.settings, job_id);
         }
+        contender
+    }
+
+    /// The standing of a job with these requirements, given its queue's load at this point of the plan.
+    pub(in crate::plan) fn standing_of(&self, requirements: &Requirements) -> Precedence {
+        let queue = &self.state.queues[&*requirements.queue];
+        let load = self.load_of(&requirements.queue);
+        queue.standing(load, requirements.shape(), requirements.nodes)
     }
 
     /// Whether a job comes before another, whatever the fair shares and whoever has waited longer.
     pub(in crate::plan) fn outranks(&self, job: &Contender, other: &Contender) -> bool {
-        match job.queue() == other.queue() {
-            true => job.turn < other.turn,
-            false => job.standing > other.standing,
+        if job.queue() == other.queue() {
+            job.turn < other.turn
+        } else {
+            job.standing > other.standing
         }
     }
 
-    /// Whether a job may take the room of a reservation. The first one of the greatest standing passes all others, so
+    /// Whether a job may take the capacity of a reservation. The first one of the greatest standing passes all others, so
     /// reservations never wait for each other in a circle.
-    pub(in crate::plan) fn passes(&self, job: &Contender, held: &PlannedReservation) -> bool {
-        let is_senior = || {
-            let first = self
-                .reserving
-                .held
-                .iter()
-                .find(|one| [job.job, held.holder.job].contains(&one.holder.job));
-            first.is_some_and(|own| {
-                own.holder.job == job.job && own.holder.standing >= held.holder.standing
-            })
-        };
+    pub(in crate::plan) fn passes(
+        &self,
+        job: &Contender,
+        reservation: &PlannedReservation,
+    ) -> bool {
         let is_awaited =
-            held.choice.start.awaits_parent && self.reserving.children.contains(&job.job);
-        is_awaited || self.outranks(job, &held.holder) || is_senior()
+            reservation.choice.start.awaits_parent && self.reserving.children.contains(&job.job);
+        is_awaited
+            || self.outranks(job, &reservation.holder)
+            || self.has_reserved_first(job, &reservation.holder)
+    }
+
+    /// Whether a job has a reservation that is no younger than the `other` job's, and of no lesser standing.
+    fn has_reserved_first(&self, job: &Contender, other: &Contender) -> bool {
+        let mut holders = self
+            .reserving
+            .held
+            .iter()
+            .map(|reservation| &reservation.holder);
+        let Some(first) = holders.find(|holder| holder.job == job.job || holder.job == other.job)
+        else {
+            return false;
+        };
+        first.job == job.job && first.standing >= other.standing
     }
 
     /// Whether a task of a job may start on a worker now, as far as room and reservations go.
@@ -199,140 +288,175 @@ impl<'s> Planner<'s> {
         job: &Contender,
         pool: &str,
     ) -> Option<&PlannedReservation<'s>> {
-        let mut held = self
-            .reserving
-            .held
-            .iter()
-            .map(|held| &**held)
-            .filter(|held| held.choice.keeps_places_of(pool));
-        held.find(|held| {
-            job.requirements.time_limit_ms > 0
-                && !held.backfills(job.requirements)
-                && !self.passes(job, held)
+        // An empty place costs nothing to fill, so a pool always grows for a task without a time limit.
+        if job.requirements.time_limit_ms == NO_TIME_LIMIT {
+            return None;
+        }
+
+        let keeper = self.reserving.held.iter().find(|reservation| {
+            reservation.choice.keeps_places_of(pool)
+                && !reservation.backfills(job.requirements)
+                && !self.passes(job, reservation)
+        })?;
+        Some(keeper)
+    }
+
+    /// Reserved capacity in which a task of a head may start now. The newest reservations are tried first.
+    pub(in crate::plan) fn find_reserved_slot(
+        &self,
+        head: &Head<'s>,
+        scope: ReservationScope,
+    ) -> Option<ReservedSlot> {
+        if self.reserving.held.is_empty() {
+            return None;
+        }
+
+        let job = self.contender(head.job_id(), head.requirements());
+        for reservation in self.reserving.held.iter().rev() {
+            let is_in_scope = match scope {
+                ReservationScope::Own => reservation.holder.job == job.job,
+                ReservationScope::Yielding => self.passes(&job, reservation),
+            };
+            if !is_in_scope {
+                continue;
+            }
+
+            for worker in self.reserved_workers(reservation) {
+                if let Some(alternative) = self.alternative_on(head, &job, &self.workers[worker]) {
+                    return Some(ReservedSlot {
+                        worker,
+                        alternative,
+                    });
+                }
+            }
+        }
+        None
+    }
+
+    /// The positions of a reservation's workers, and then of the expected machines that take its places in a pool.
+    fn reserved_workers(&self, reservation: &PlannedReservation) -> impl Iterator<Item = usize> {
+        let choice = &reservation.choice;
+        let in_places = self.expected().filter(move |position| {
+            let pool = &self.workers[*position].descriptor.pool;
+            choice.keeps_places_of(pool)
+        });
+        choice.positions().chain(in_places)
+    }
+
+    /// The first alternative with which a task of a head may start on a worker now.
+    fn alternative_on(&self, head: &Head<'s>, job: &Contender, worker: &Worker) -> Option<usize> {
+        if job.requirements.unmet(worker.descriptor).is_some() {
+            return None;
+        }
+
+        let mut shapes = job.requirements.shapes.iter();
+        shapes.position(|shape| {
+            self.has_capacity(job, worker, shape) && self.allowance(head, shape) > 0
         })
     }
 
-    /// A reserved worker on which a task of a head may start, with the alternative that fits there.
-    pub(in crate::plan) fn reserved_capacity(
-        &self,
-        head: &Head<'s>,
-        only_own: bool,
-    ) -> Option<(usize, usize)> {
-        self.reserving.held.first()?;
-        let job = self.contender(head.job_id(), &head.bucket.requirements);
-        let open = |held: &&std::rc::Rc<PlannedReservation>| {
-            if only_own {
-                held.holder.job == job.job
-            } else {
-                self.passes(&job, held)
-            }
-        };
-        let workers = self
-            .reserving
-            .held
-            .iter()
-            .rev()
-            .filter(open)
-            .flat_map(|held| {
-                let expected = self.expected().filter(|at| {
-                    held.choice
-                        .keeps_places_of(&self.workers[*at].descriptor.pool)
-                });
-                held.choice
-                    .workers
-                    .iter()
-                    .map(|(at, _)| *at)
-                    .chain(expected)
-            });
-        workers
-            .filter(|at| {
-                job.requirements
-                    .unmet(self.workers[*at].descriptor)
-                    .is_none()
-            })
-            .find_map(|at| {
-                let fits = |shape: &Shape| {
-                    self.has_capacity(&job, &self.workers[at], shape)
-                        && self.allowance(head, shape) > 0
-                };
-                Some((at, job.requirements.shapes.iter().position(fits)?))
-            })
-    }
-
-    /// Grants up to `most` tasks in reserved room, and returns their number.
+    /// Grants up to `most` tasks in reserved capacity, and returns their number.
     pub(in crate::plan) fn use_reserved_capacity(
         &mut self,
         head: &Head<'s>,
         most: u64,
-        only_own: bool,
+        scope: ReservationScope,
     ) -> u64 {
         let mut granted = 0;
         while granted < most
             && self.tasks_left > 0
-            && let Some((at, alternative)) = self.reserved_capacity(head, only_own)
+            && let Some(slot) = self.find_reserved_slot(head, scope)
         {
-            let worker = &mut self.workers[at];
-            worker
-                .free
-                .subtract(&head.bucket.requirements.shapes[alternative]);
-            worker.leases += 1;
-            self.hand_out(head, &[(at, 1)], alternative, false);
+            self.grant_one(head, slot.worker, slot.alternative);
             granted += 1;
         }
         granted
     }
 
-    /// Notes the jobs that tasks in the way of a reservation have submitted, directly or not.
-    pub(super) fn find_children(&mut self, held: &PlannedReservation) {
+    /// Notes the jobs that tasks in the way of a reservation have submitted, directly or not. A job that is too young to count
+    /// sets the time of the next plan instead.
+    pub(super) fn find_children(&mut self, reservation: &PlannedReservation) {
         let state = self.state;
-        let is_reserved = |id: &u64| {
-            held.choice.sessions.is_empty() || held.choice.sessions.binary_search(id).is_ok()
-        };
-        let leases = state
-            .sessions
-            .iter()
-            .filter(|(id, _)| is_reserved(id))
-            .flat_map(|(_, session)| &session.holds.leases);
-        let mut parents: BTreeSet<u64> = leases.map(|(id, _)| *id).collect();
-        parents.retain(|id| {
-            !held.choice.sessions.is_empty() || held.stage.is_shared(&held.holder, self.job(*id))
-        });
-        while let Some(parent) = parents
-            .pop_first()
-            .filter(|_| self.reserving.children.len() < ALL_CHILDREN)
+
+        let mut parents = self.jobs_in_the_way(reservation);
+        while self.reserving.children.len() < ALL_CHILDREN
+            && let Some(parent) = parents.pop_first()
         {
             for child in state.indexes.children_of(parent).take(CHILDREN) {
-                match CHILD_WAIT_MS
-                    .saturating_sub(state.wall_ms.abs_diff(self.job(child).created_ms))
-                {
-                    0 => parents.extend(self.reserving.children.insert(child).then_some(child)),
-                    left_ms => self.wake_at(Some(state.time_ms + left_ms)),
+                let age_ms = state.wall_ms.abs_diff(self.job(child).created_ms);
+                if age_ms < CHILD_WAIT_MS {
+                    self.wake_at(Some(state.time_ms + (CHILD_WAIT_MS - age_ms)));
+                    continue;
+                }
+
+                let is_new = self.reserving.children.insert(child);
+                if is_new {
+                    parents.insert(child);
                 }
             }
         }
     }
 
-    /// Serves those jobs and the ones with a reservation, which may stand behind a job like them that is kept out.
-    pub(in crate::plan) fn serve_entitled(&mut self) {
-        let holders = self
-            .reserving
-            .held
+    /// The jobs with a lease on the reserved workers. For a reservation without workers, those that use the awaited limit.
+    fn jobs_in_the_way(&self, reservation: &PlannedReservation) -> BTreeSet<u64> {
+        let reserved_sessions = &reservation.choice.sessions;
+        let is_of_limit = reserved_sessions.is_empty();
+
+        let mut jobs: BTreeSet<u64> = self
+            .state
+            .sessions
             .iter()
-            .map(|held| (held.holder.job, held.grown, true));
-        let children = self.reserving.children.iter().map(|id| (*id, None, false));
-        for (id, grown, is_holder) in holders.chain(children).collect::<Vec<_>>() {
-            let Some(head) = self
-                .head_of(id, grown)
-                .filter(|head| self.is_open(head.bucket) && self.tasks_left > 0)
-            else {
+            .filter(|(id, _)| is_of_limit || reserved_sessions.binary_search(id).is_ok())
+            .flat_map(|(_, session)| &session.holds.leases)
+            .map(|(job_id, _)| *job_id)
+            .collect();
+        if is_of_limit {
+            jobs.retain(|id| {
+                reservation
+                    .stage
+                    .is_shared(&reservation.holder, self.job(*id))
+            });
+        }
+        jobs
+    }
+
+    /// Serves the jobs that may use reserved capacity. Their queue's turn may not have reached them, because they can stand
+    /// behind a job with the same requirements that is kept out.
+    pub(in crate::plan) fn serve_entitled(&mut self) {
+        for entitled in self.entitled_jobs() {
+            let Some(head) = self.head_of(entitled.job_id, entitled.grown) else {
                 continue;
             };
-            match (self.pending(&head), head.bucket.requirements.nodes) {
-                (0, _) => {}
-                (_, 0) if is_holder => _ = self.use_reserved_capacity(&head, 1, true),
-                (pending, 0) => _ = self.place(&head, pending.into()),
-                _ => _ = self.try_gang(&head),
+            if !self.is_open(head.bucket) || self.tasks_left == 0 {
+                continue;
+            }
+            let pending = self.pending(&head);
+            if pending == 0 {
+                continue;
+            }
+
+            if head.is_multi_node() {
+                self.try_gang(&head);
+            } else if entitled.is_holder {
+                self.use_reserved_capacity(&head, 1, ReservationScope::Own);
+            } else {
+                self.place(&head, pending.into());
             }
         }
+    }
+
+    /// The jobs with a reservation, and then those that the tasks in their way have submitted.
+    fn entitled_jobs(&self) -> Vec<EntitledJob> {
+        let holders = self.reserving.held.iter().map(|reservation| EntitledJob {
+            job_id: reservation.holder.job,
+            grown: reservation.grown,
+            is_holder: true,
+        });
+        let children = self.reserving.children.iter().map(|id| EntitledJob {
+            job_id: *id,
+            grown: None,
+            is_holder: false,
+        });
+        holders.chain(children).collect()
     }
 }

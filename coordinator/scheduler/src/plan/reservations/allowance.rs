@@ -2,13 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Clock, Contender, PlannedReservation, Start};
+use super::{Clock, Contender, PlannedReservation, Start, start::LeaseEnd};
 use crate::{
-    plan::{Planner, lanes::Head},
+    job::Job,
+    plan::{OwnerInQueue, Planner, lanes::Head},
     resources::{requirements::Requirements, shape::Shape},
     sharing::queue::Load,
     state::indexes::Bucket,
 };
+
+/// The number of tasks that are allowed where no limit applies.
+pub(in crate::plan) const UNLIMITED: u64 = u64::MAX;
+/// A look at this many buckets costs one step of a plan's budget.
+const BUCKETS_PER_STEP: usize = 16;
 
 /// What a job waits for. It reserves this and all that precedes it, so an owner at quota keeps nothing from other owners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,6 +27,38 @@ pub(super) enum Stage {
     Workers,
 }
 
+impl Stage {
+    /// Whether the tasks of another job count against the limit that a job waits for.
+    pub fn is_shared(self, holder: &Contender, other: &Job) -> bool {
+        let in_queue = *other.settings.queue == *holder.queue();
+        match self {
+            Self::Quota => in_queue && *other.settings.owner == *holder.owner,
+            Self::Queue => in_queue,
+            Self::Licenses => {
+                let mut licenses = other.settings.requirements.licenses.keys();
+                licenses.any(|name| holder.requirements.licenses.contains_key(name))
+            }
+            Self::Restart | Self::Workers => false,
+        }
+    }
+}
+
+/// What the limits allow a job beside the reservations of others.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::plan) struct Allowance<'p> {
+    /// The number of further tasks.
+    pub tasks: u64,
+    /// The first reservation that leaves the job too little for a start.
+    pub blocked_by: Option<&'p PlannedReservation<'p>>,
+}
+
+/// A job that has reserved its part of the limits up to a stage.
+#[derive(Debug, Clone, Copy)]
+struct ReservedPart<'a> {
+    holder: &'a Contender<'a>,
+    stage: Stage,
+}
+
 /// The usage of the limits that apply to one job.
 #[derive(Debug, Clone, Default)]
 struct LimitUsage<'a> {
@@ -29,205 +67,269 @@ struct LimitUsage<'a> {
     licenses: BTreeMap<&'a str, u64>,
 }
 
-impl<'s> Planner<'s> {
-    fn taken_of<'a>(&self, owner: &str, requirements: &'a Requirements) -> LimitUsage<'a> {
-        let queue = &self.state.queues[&*requirements.queue];
-        let in_use = |name: &'a str| {
-            let held = self.total_of(name) - self.state.licenses.free(name);
-            (
-                name,
-                held + self.licenses.get(name).copied().unwrap_or_default(),
-            )
-        };
-        LimitUsage {
-            by_owner: self
-                .owners
-                .get(&(&*requirements.queue, owner))
-                .copied()
-                .unwrap_or_else(|| queue.load_of(owner)),
-            by_queue: self.loads[&*requirements.queue].0,
-            licenses: requirements
-                .licenses
-                .keys()
-                .map(|name| in_use(name))
-                .collect(),
+impl LimitUsage<'_> {
+    /// Counts what another job has reserved of these limits, which are those of an `owner` in a `queue`.
+    fn add_reserved(&mut self, queue: &str, owner: &str, part: &ReservedPart) {
+        let other = part.holder;
+        let shape = other.requirements.shape();
+        let tasks = other.tasks_at_once();
+
+        let in_queue = other.queue() == queue;
+        if part.stage >= Stage::Quota && in_queue && other.owner == owner {
+            self.by_owner = self.by_owner.with(shape, tasks);
+        }
+        if part.stage >= Stage::Queue && in_queue {
+            self.by_queue = self.by_queue.with(shape, tasks);
+        }
+        if part.stage >= Stage::Licenses {
+            for (name, in_use) in &mut self.licenses {
+                *in_use += licenses_per_task(other.requirements, name) * u64::from(tasks);
+            }
         }
     }
 
-    fn total_of(&self, license: &str) -> u64 {
-        self.state
-            .licenses
-            .by_name
-            .get(license)
-            .map_or(0, |license| license.total)
+    /// Counts the end of a lease, for the limit of one stage.
+    fn end_lease(&mut self, stage: Stage, end: &LeaseEnd) {
+        match stage {
+            Stage::Quota => self.by_owner.end(&end.shape(), end.lease.ahead),
+            Stage::Queue => self.by_queue.end(&end.shape(), end.lease.ahead),
+            Stage::Licenses => {
+                for (name, in_use) in &mut self.licenses {
+                    let freed = licenses_per_task(&end.job.settings.requirements, name);
+                    *in_use = in_use.saturating_sub(freed);
+                }
+            }
+            Stage::Restart | Stage::Workers => {}
+        }
+    }
+}
+
+fn licenses_per_task(requirements: &Requirements, name: &str) -> u64 {
+    requirements
+        .licenses
+        .get(name)
+        .map_or(0, |count| u64::from(*count))
+}
+
+/// The number of further tasks that each limit allows.
+#[derive(Debug, Clone, Copy)]
+struct Headroom {
+    by_quota: u64,
+    by_queue: u64,
+    by_licenses: u64,
+}
+
+impl Headroom {
+    /// The number of further tasks that all limits allow.
+    fn tasks(&self) -> u64 {
+        self.by_quota.min(self.by_queue).min(self.by_licenses)
     }
 
-    /// The further tasks that the quota, the queue and the licenses each allow.
-    fn capacities(
+    /// The first limit that doesn't allow `needed` tasks; [`Stage::Workers`] if all do.
+    fn stage(&self, needed: u64) -> Stage {
+        if self.by_quota < needed {
+            Stage::Quota
+        } else if self.by_queue < needed {
+            Stage::Queue
+        } else if self.by_licenses < needed {
+            Stage::Licenses
+        } else {
+            Stage::Workers
+        }
+    }
+}
+
+impl<'s> Planner<'s> {
+    /// The usage of the limits that apply to an owner's tasks, including this plan's grants.
+    fn limit_usage<'a>(&self, owner: &str, requirements: &'a Requirements) -> LimitUsage<'a> {
+        let queue = &*requirements.queue;
+        let by_owner = match self.owner_loads.get(&OwnerInQueue { queue, owner }) {
+            Some(load) => *load,
+            None => self.state.queues[queue].load_of(owner),
+        };
+
+        let mut licenses = BTreeMap::new();
+        for name in requirements.licenses.keys() {
+            licenses.insert(&**name, self.licenses_in_use(name));
+        }
+
+        LimitUsage {
+            by_owner,
+            by_queue: *self.load_of(queue),
+            licenses,
+        }
+    }
+
+    fn licenses_in_use(&self, name: &str) -> u64 {
+        let leased = self.license_total(name) - self.state.licenses.free(name);
+        let planned = self.licenses.get(name).copied().unwrap_or_default();
+        leased + planned
+    }
+
+    fn license_total(&self, name: &str) -> u64 {
+        let license = self.state.licenses.by_name.get(name);
+        license.map_or(0, |license| license.total)
+    }
+
+    /// The further tasks that the quota, the queue and the licenses each allow at this usage.
+    fn headroom(
         &self,
         owner: &str,
         requirements: &Requirements,
         shape: &Shape,
-        taken: &LimitUsage,
-    ) -> [u64; 3] {
+        usage: &LimitUsage,
+    ) -> Headroom {
+        let mut by_licenses = UNLIMITED;
+        for (name, per_task) in &requirements.licenses {
+            let in_use = usage.licenses.get(&**name).copied().unwrap_or_default();
+            let free = self.license_total(name).saturating_sub(in_use);
+            by_licenses = by_licenses.min(free / u64::from(*per_task).max(1));
+        }
+
         let queue = &self.state.queues[&*requirements.queue];
-        let by_license = requirements.licenses.iter().map(|(name, each)| {
-            let in_use = taken.licenses.get(&**name).copied().unwrap_or_default();
-            self.total_of(name).saturating_sub(in_use) / u64::from(*each).max(1)
-        });
-        let by_quota = queue
-            .quotas
-            .remaining_capacity(owner, &taken.by_owner, shape);
-        [
-            by_quota,
-            queue.remaining_capacity(&taken.by_queue, shape),
-            by_license.min().unwrap_or(u64::MAX),
-        ]
+        Headroom {
+            by_quota: queue
+                .quotas
+                .remaining_capacity(owner, &usage.by_owner, shape),
+            by_queue: queue.remaining_capacity(&usage.by_queue, shape),
+            by_licenses,
+        }
     }
 
-    /// The number of further tasks that the limits allow once these jobs have their parts.
+    /// The number of further tasks that the limits allow once other jobs have the parts that they have `reserved`.
     fn capacity_beside(
         &self,
         owner: &str,
         requirements: &Requirements,
         shape: &Shape,
-        others: &[(&Contender, Stage)],
+        reserved: &[ReservedPart],
     ) -> u64 {
-        let mut taken = self.taken_of(owner, requirements);
-        for (other, stage) in others {
-            let shape = other.requirements.shape();
-            let count = other.requirements.nodes.max(1);
-            if other.requirements.queue == requirements.queue
-                && other.owner == owner
-                && *stage >= Stage::Quota
-            {
-                taken.by_owner = taken.by_owner.with(shape, count);
-            }
-            if other.requirements.queue == requirements.queue && *stage >= Stage::Queue {
-                taken.by_queue = taken.by_queue.with(shape, count);
-            }
-            for (name, in_use) in taken
-                .licenses
-                .iter_mut()
-                .filter(|_| *stage >= Stage::Licenses)
-            {
-                *in_use += other
-                    .requirements
-                    .licenses
-                    .get(*name)
-                    .map_or(0, |each| u64::from(*each) * u64::from(count));
-            }
+        let mut usage = self.limit_usage(owner, requirements);
+        for part in reserved {
+            usage.add_reserved(&requirements.queue, owner, part);
         }
-        self.capacities(owner, requirements, shape, &taken)
-            .into_iter()
-            .fold(u64::MAX, u64::min)
+        self.headroom(owner, requirements, shape, &usage).tasks()
     }
 
     /// The number of further tasks of this bucket and shape that queue limits, quota and licenses allow.
     pub(in crate::plan) fn remaining_capacity(&self, bucket: &Bucket, shape: &Shape) -> u64 {
-        self.capacity_beside(
-            bucket.owner.as_deref().unwrap_or_default(),
-            &bucket.requirements,
-            shape,
-            &[],
-        )
+        let owner = bucket.owner.as_deref().unwrap_or_default();
+        self.capacity_beside(owner, &bucket.requirements, shape, &[])
     }
 
+    /// Whether the limits allow a job to start with this shape, if reservations are ignored.
     pub(super) fn is_allowed(&self, job: &Contender, shape: &Shape) -> bool {
-        self.capacity_beside(job.owner, job.requirements, shape, &[])
-            >= job.requirements.nodes.max(1).into()
+        let capacity = self.capacity_beside(job.owner, job.requirements, shape, &[]);
+        capacity >= u64::from(job.tasks_at_once())
     }
 
     /// Like [`Self::remaining_capacity`], without what is reserved for other jobs.
     pub(in crate::plan) fn allowance(&self, head: &Head<'s>, shape: &Shape) -> u64 {
-        match self.remaining_capacity(head.bucket, shape) {
-            capacity if capacity == 0 || capacity == u64::MAX || self.reserving.held.is_empty() => {
-                capacity
-            }
-            _ => {
-                self.allowance_of(
-                    &self.contender(head.job_id(), &head.bucket.requirements),
-                    shape,
-                )
-                .0
-            }
+        let capacity = self.remaining_capacity(head.bucket, shape);
+        if capacity == 0 || capacity == UNLIMITED || self.reserving.held.is_empty() {
+            return capacity;
         }
+
+        let job = self.contender(head.job_id(), head.requirements());
+        self.allowance_of(&job, shape).tasks
     }
 
-    /// A job's allowance, and the first reservation that leaves it too little for a start.
-    pub(in crate::plan) fn allowance_of(
-        &self,
-        job: &Contender,
-        shape: &Shape,
-    ) -> (u64, Option<&PlannedReservation<'s>>) {
-        let needed = u64::from(job.requirements.nodes.max(1));
-        let mut capacity = self.capacity_beside(job.owner, job.requirements, shape, &[]);
-        let mut others = Vec::new();
-        for held in self
-            .reserving
-            .held
-            .iter()
-            .filter(|held| !self.passes(job, held))
-        {
-            others.push((&held.holder, held.stage));
-            let left = self.capacity_beside(job.owner, job.requirements, shape, &others);
-            let is_decisive = left < needed && capacity >= needed;
-            if is_decisive {
-                held.contest();
+    /// What the limits allow a job beside the reservations that it neither passes nor backfills. Contests each reservation
+    /// whose part the job needs for a start.
+    pub(in crate::plan) fn allowance_of(&self, job: &Contender, shape: &Shape) -> Allowance<'_> {
+        let needed = u64::from(job.tasks_at_once());
+        let mut tasks = self.capacity_beside(job.owner, job.requirements, shape, &[]);
+        let mut reserved = Vec::new();
+
+        for reservation in &self.reserving.held {
+            if self.passes(job, reservation) {
+                continue;
             }
-            if held.backfills(job.requirements) {
-                others.pop();
-            } else if is_decisive {
-                return (left, Some(held));
-            } else {
-                capacity = left;
+
+            reserved.push(ReservedPart {
+                holder: &reservation.holder,
+                stage: reservation.stage,
+            });
+            let tasks_beside = self.capacity_beside(job.owner, job.requirements, shape, &reserved);
+            let prevents_start = tasks >= needed && tasks_beside < needed;
+            if prevents_start {
+                reservation.contest();
+            }
+
+            if reservation.backfills(job.requirements) {
+                reserved.pop();
+                continue;
+            }
+
+            tasks = tasks_beside;
+            if prevents_start {
+                return Allowance {
+                    tasks,
+                    blocked_by: Some(&**reservation),
+                };
             }
         }
-        (capacity, None)
+
+        Allowance {
+            tasks,
+            blocked_by: None,
+        }
     }
 
     /// What a job waits for; `None` if a limit is too low for it altogether, or is reserved for another job.
     pub(super) fn stage(&self, job: &Contender) -> Option<Stage> {
-        let is_free =
-            |shape: &Shape| self.allowance_of(job, shape).0 >= job.requirements.nodes.max(1).into();
-        let stage = self.stage_at(job, &self.taken_of(job.owner, job.requirements));
-        let is_possible = match stage {
-            Stage::Workers => job.requirements.shapes.iter().any(is_free),
-            _ => self.stage_at(job, &LimitUsage::default()) == Stage::Workers,
+        let usage = self.limit_usage(job.owner, job.requirements);
+        let stage = self.stage_at(job, &usage);
+
+        let is_possible = if stage == Stage::Workers {
+            let needed = u64::from(job.tasks_at_once());
+            let mut shapes = job.requirements.shapes.iter();
+            shapes.any(|shape| self.allowance_of(job, shape).tasks >= needed)
+        } else {
+            let unused = LimitUsage::default();
+            self.stage_at(job, &unused) == Stage::Workers
         };
         is_possible.then_some(stage)
     }
 
-    fn stage_at(&self, job: &Contender, taken: &LimitUsage) -> Stage {
-        let stages = job.requirements.shapes.iter().map(|shape| {
-            let capacities = self.capacities(job.owner, job.requirements, shape, taken);
-            let short = capacities
-                .iter()
-                .position(|capacity| *capacity < job.requirements.nodes.max(1).into());
-            short.map_or(Stage::Workers, |at| {
-                [Stage::Quota, Stage::Queue, Stage::Licenses][at]
+    /// What a job waits for at this usage, with the alternative that gets furthest.
+    fn stage_at(&self, job: &Contender, usage: &LimitUsage) -> Stage {
+        let needed = u64::from(job.tasks_at_once());
+        job.requirements
+            .shapes
+            .iter()
+            .map(|shape| {
+                self.headroom(job.owner, job.requirements, shape, usage)
+                    .stage(needed)
             })
-        });
-        stages.max().expect("a job has a shape")
+            .max()
+            .expect("a job has a shape")
     }
 
-    /// Whether other queued tasks could take what a job waits for.
+    /// Whether queued tasks with other requirements could take the part of a limit that a job waits for.
     pub(super) fn shares_limit(&mut self, job: &Contender, stage: Stage) -> bool {
-        self.steps_left = self
-            .steps_left
-            .saturating_sub(self.state.indexes.ready.len() / 16);
-        self.state.indexes.ready.keys().any(|bucket| {
+        let ready = &self.state.indexes.ready;
+        self.spend_steps(ready.len() / BUCKETS_PER_STEP);
+
+        let reserved = [ReservedPart { holder: job, stage }];
+        for bucket in ready.keys() {
             let owner = bucket.owner.as_deref().unwrap_or_default();
+            let has_other_quota = stage <= Stage::Quota && owner != job.owner;
+            if has_other_quota || *bucket.requirements == *job.requirements {
+                continue;
+            }
+
             let shape = bucket.requirements.shape();
-            let is_related = (stage > Stage::Quota || owner == job.owner)
-                && *bucket.requirements != *job.requirements;
-            is_related
-                && self.capacity_beside(owner, &bucket.requirements, shape, &[(job, stage)])
-                    < self.remaining_capacity(bucket, shape)
-        })
+            let with_reservation =
+                self.capacity_beside(owner, &bucket.requirements, shape, &reserved);
+            if with_reservation < self.remaining_capacity(bucket, shape) {
+                return true;
+            }
+        }
+        false
     }
 
-    /// The moment at which a limit allows a job. This looks at every lease.
+    /// The moment at which the limit of a stage allows a job. This looks at every lease.
     pub(super) fn start_within_limits(
         &self,
         holder: &Contender,
@@ -238,48 +340,14 @@ impl<'s> Planner<'s> {
             .state
             .sessions
             .values()
-            .flat_map(|session| self.ends_on(holder, *clock, session));
-        let ends = ends.filter(|(_, (job, _))| stage.is_shared(holder, job));
-        let mut taken = self.taken_of(holder.owner, holder.requirements);
-        clock.after(ends.collect(), |(job, lease)| {
-            match stage {
-                Stage::Quota => taken
-                    .by_owner
-                    .end(&lease.shape(job.settings.shape()), lease.ahead),
-                Stage::Queue => taken
-                    .by_queue
-                    .end(&lease.shape(job.settings.shape()), lease.ahead),
-                _ => {
-                    for (name, in_use) in &mut taken.licenses {
-                        *in_use = in_use.saturating_sub(
-                            job.settings
-                                .requirements
-                                .licenses
-                                .get(*name)
-                                .map_or(0, |each| (*each).into()),
-                        );
-                    }
-                }
-            }
-            self.stage_at(holder, &taken) > stage
-        })
-    }
-}
+            .flat_map(|session| self.ends_on(holder, clock, session))
+            .filter(|end| stage.is_shared(holder, end.job))
+            .collect();
 
-impl Stage {
-    /// Whether the tasks of another job count against the limit that a job waits for.
-    pub fn is_shared(self, holder: &Contender, other: &crate::job::Job) -> bool {
-        let in_queue = *other.settings.queue == *holder.queue();
-        match self {
-            Self::Quota => in_queue && *other.settings.owner == *holder.owner,
-            Self::Queue => in_queue,
-            Self::Licenses => other
-                .settings
-                .requirements
-                .licenses
-                .keys()
-                .any(|name| holder.requirements.licenses.contains_key(name)),
-            Self::Restart | Self::Workers => false,
-        }
+        let mut usage = self.limit_usage(holder.owner, holder.requirements);
+        clock.after(ends, |end| {
+            usage.end_lease(stage, end);
+            self.stage_at(holder, &usage) > stage
+        })
     }
 }

@@ -1,44 +1,61 @@
 //! The choice of the workers, and of the places in a pool, on which a job can start first.
 
+use std::cmp::Reverse;
+
 use proto::internal::Reservation;
 
 use super::{Clock, Contender, PlannedReservation, Start};
 use crate::{
-    plan::{Planner, Worker, WorkerLifetime, gangs::Site},
-    resources::shape::Shape,
+    plan::{
+        Planner, Worker,
+        gangs::{Site, SiteName, suits_node},
+    },
+    resources::{
+        pools::{Machine, Pool},
+        requirements::Requirements,
+        session::WorkerDescriptor,
+        shape::Shape,
+    },
 };
 
-/// The spare workers that a search compares once it has found a near start, a far one, or none.
-const MAX_COMPARED_WORKERS: [usize; 3] = [32, 256, 2_048];
+/// The spare workers that a search compares once it has found a near start.
+const MAX_SPARES_IF_NEAR: usize = 32;
+/// The spare workers that a search compares once it has found a far start.
+const MAX_SPARES_IF_FAR: usize = 256;
+/// The spare workers that a search compares while it has found no start.
+const MAX_SPARES_IF_UNKNOWN: usize = 2_048;
 
 /// The room of a reservation.
 #[derive(Debug, Clone)]
 pub(in crate::plan) struct Choice {
     pub start: Start,
-    /// The pool and zone of a multi-node job.
-    pub site: Option<(String, String)>,
+    /// Only a multi-node job has a site.
+    site: Option<ChosenSite>,
     /// Sorted. Some may be missing from the plan.
     pub sessions: Vec<u64>,
-    /// Positions among the plan's workers, each with the room that is reserved there.
-    pub workers: Vec<(usize, Shape)>,
+    /// The workers of those sessions that are in the plan.
+    pub workers: Vec<ChosenWorker>,
     /// Some nodes need machines that have yet to be started.
     needs_places: bool,
     /// Some of the room is still in use.
     pub awaits_tasks: bool,
 }
 
-/// Room for one task or node.
-struct Candidate {
-    start: Start,
-    /// The session and the room that is needed there; absent for a free place in a pool.
-    on: Option<(u64, Shape)>,
-    /// A machine must be started. Any worker only has to give up its place.
-    is_place: bool,
+#[derive(Debug, Clone)]
+struct ChosenSite {
+    pool: String,
+    zone: String,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::plan) struct ChosenWorker {
+    pub position: usize,
+    /// The capacity that is reserved there.
+    pub shape: Shape,
 }
 
 impl Choice {
-    /// A reservation without workers.
-    pub fn at(start: Start) -> Self {
+    pub fn without_workers(start: Start) -> Self {
         Self {
             start,
             site: None,
@@ -49,34 +66,114 @@ impl Choice {
         }
     }
 
+    pub fn site_name(&self) -> Option<SiteName<'_>> {
+        let ChosenSite { pool, zone } = self.site.as_ref()?;
+        Some(SiteName { pool, zone })
+    }
+
+    /// The positions of the chosen workers.
+    pub fn positions(&self) -> impl Iterator<Item = usize> {
+        self.workers.iter().map(|chosen| chosen.position)
+    }
+
+    /// Whether the choice is in the pool of a site, or includes one of its workers.
     pub fn overlaps(&self, site: &Site) -> bool {
-        self.site
-            .as_ref()
-            .is_some_and(|(pool, _)| pool == site.pool)
+        self.is_in_pool(site.name.pool)
             || self
-                .workers
-                .iter()
-                .any(|(at, _)| site.workers.binary_search(at).is_ok())
+                .positions()
+                .any(|position| site.workers.binary_search(&position).is_ok())
     }
 
     /// Whether the job counts on a pool's free places, but can't have its machines started yet.
     pub fn keeps_places_of(&self, pool: &str) -> bool {
-        self.needs_places
-            && self.awaits_tasks
-            && self.site.as_ref().is_some_and(|(own, _)| own == pool)
+        self.needs_places && self.awaits_tasks && self.is_in_pool(pool)
+    }
+
+    fn is_in_pool(&self, pool: &str) -> bool {
+        self.site.as_ref().is_some_and(|site| site.pool == pool)
     }
 }
 
-/// The order of preference, best first. A reservation with a near start moves only to a certain one: by guesses alone it
-/// would follow the youngest tasks for ever.
-fn preference(clock: &Clock, start: &Start, is_current: bool) -> (bool, bool, u64, bool) {
-    let is_near = clock.is_near(start);
-    (
-        !is_near,
-        is_near && !is_current && !start.is_certain,
-        start.due_ms,
-        !is_current,
-    )
+/// Room for one task or node.
+struct Candidate {
+    start: Start,
+    /// Absent for a free place in a pool.
+    on: Option<SessionCapacity>,
+    /// A machine must be started. Any worker only has to give up its place.
+    is_place: bool,
+}
+
+/// The capacity that is needed on a session's worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SessionCapacity {
+    session: u64,
+    shape: Shape,
+}
+
+impl Candidate {
+    fn on_worker(session: u64, shape: Shape, start: Start) -> Self {
+        Self {
+            start,
+            on: Some(SessionCapacity { session, shape }),
+            is_place: false,
+        }
+    }
+
+    /// The candidate's rank, given the sorted sessions that the job has reserved so far. Taking a free place is no move.
+    fn rank(&self, clock: &Clock, current: &[u64]) -> StartRank {
+        let is_current = self
+            .on
+            .is_none_or(|on| current.binary_search(&on.session).is_ok());
+        StartRank::new(clock, &self.start, is_current)
+    }
+
+    /// Whether the capacity is still in use, or nobody knows when it comes.
+    fn awaits_tasks(&self, now: Start) -> bool {
+        let is_busy_worker = self.on.is_some() && self.start != now;
+        is_busy_worker || !self.start.is_known()
+    }
+}
+
+/// The places in a pool in which machines could be started for a job.
+#[derive(Default)]
+struct Places {
+    free: Vec<Candidate>,
+    /// The places of machines that the job can't use.
+    occupied: Vec<Candidate>,
+    /// The number of the occupied places that the pool could refill.
+    refillable: usize,
+}
+
+/// The order in which starts are preferred. The best is the least.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct StartRank {
+    is_far: bool,
+    /// A reservation with a near start moves only to a certain one: by guesses alone it would follow the youngest tasks for
+    /// ever.
+    moves_on_a_guess: bool,
+    due_ms: u64,
+    moves: bool,
+}
+
+impl StartRank {
+    fn new(clock: &Clock, start: &Start, is_current: bool) -> Self {
+        let is_near = clock.is_near(start);
+        Self {
+            is_far: !is_near,
+            moves_on_a_guess: is_near && !is_current && !start.is_certain,
+            due_ms: start.due_ms,
+            moves: !is_current,
+        }
+    }
+}
+
+/// The order in which sites are preferred. The best is the least.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SiteRank {
+    /// Machines were started for the job in this site, and it waits for no task there.
+    is_launched: Reverse<bool>,
+    start: StartRank,
+    workers: Reverse<usize>,
 }
 
 impl<'s> Planner<'s> {
@@ -86,57 +183,58 @@ impl<'s> Planner<'s> {
         holder: &Contender<'s>,
         stored: Option<&Reservation>,
     ) -> Vec<Site<'s>> {
-        let state = self.state;
         let requirements = holder.requirements;
-        if requirements.nodes == 0 {
-            self.steps_left = self.steps_left.saturating_sub(self.workers.len());
-            let suits = |worker: &Worker| {
-                worker.lifetime != WorkerLifetime::Expected
-                    && requirements.shape_on(worker.descriptor).is_some()
-            };
-            let workers: Vec<usize> = (0..self.workers.len())
-                .filter(|at| suits(&self.workers[*at]))
-                .collect();
-            return Vec::from_iter((!workers.is_empty()).then_some(Site {
-                pool: "",
-                zone: "",
-                workers,
-            }));
+        if !holder.is_multi_node() {
+            return Vec::from_iter(self.site_for_task(requirements));
         }
+
         let mut sites = self.sites(requirements).to_vec();
-        let current = stored.and_then(|_| {
-            state
-                .reservations
-                .iter()
-                .find(|one| one.job_id == holder.job)
-        });
-        let current = current.map(|one| (&*one.pool, &*one.zone));
-        for (pool, zone) in self
-            .launches()
-            .get(&holder.job)
-            .copied()
-            .into_iter()
-            .chain(current)
-        {
-            if sites
-                .iter()
-                .all(|site| (site.pool, site.zone) != (pool, zone))
-            {
-                sites.push(Site {
-                    pool,
-                    zone,
-                    workers: Vec::new(),
-                });
-            }
+
+        // The sites that the job already counts on may have no worker yet.
+        if let Some(name) = self.launch_site(holder.job) {
+            add_site(&mut sites, name);
         }
-        sites.retain(|site| {
-            let missing = requirements.nodes.saturating_sub(site.workers.len() as u32);
-            missing == 0 || missing <= state.machines_to_come(site.pool, site.zone, requirements)
-        });
+        if stored.is_some()
+            && let Some(name) = self.stored_site(holder.job)
+        {
+            add_site(&mut sites, name);
+        }
+
+        sites.retain(|site| self.can_get_all_nodes(site, requirements));
         sites
     }
 
-    /// The best room in any of the sites. Machines that were started for the job decide.
+    /// A nameless site with all workers that suit a single task, if there are any.
+    fn site_for_task(&mut self, requirements: &Requirements) -> Option<Site<'s>> {
+        self.spend_steps(self.workers.len());
+
+        let workers: Vec<usize> = (0..self.workers.len())
+            .filter(|position| self.workers[*position].is_reservable_for(requirements))
+            .collect();
+        if workers.is_empty() {
+            return None;
+        }
+        Some(Site {
+            name: SiteName::default(),
+            workers,
+        })
+    }
+
+    /// The site of a job's stored reservation. Those from before rules 9 are stored elsewhere, and don't count here.
+    fn stored_site(&self, job_id: u64) -> Option<SiteName<'s>> {
+        let mut reservations = self.state.reservations.iter();
+        reservations
+            .find(|stored| stored.job_id == job_id)
+            .map(site_of)
+    }
+
+    fn can_get_all_nodes(&self, site: &Site, requirements: &Requirements) -> bool {
+        let SiteName { pool, zone } = site.name;
+        let missing = requirements.nodes.saturating_sub(site.workers.len() as u32);
+        missing == 0 || missing <= self.state.machines_to_come(pool, zone, requirements)
+    }
+
+    /// The best choice in any of the sites. Machines that were started for the job decide.
     pub(super) fn choose(
         &self,
         holder: &Contender,
@@ -144,48 +242,48 @@ impl<'s> Planner<'s> {
         sites: &[Site],
         stored: Option<&Reservation>,
     ) -> Option<Choice> {
-        let current = stored.map_or(&[][..], |stored| &stored.sessions);
-        let choices = sites
-            .iter()
-            .filter_map(|site| Some((site, self.choose_in(holder, clock, site, current)?)));
-        let best = choices.min_by_key(|(site, choice)| {
-            let name = (site.pool, site.zone);
-            let is_launched =
-                holder.requirements.nodes > 0 && self.launches().get(&holder.job) == Some(&name);
-            let is_current = stored.is_some_and(|stored| (&*stored.pool, &*stored.zone) == name);
-            let order = preference(clock, &choice.start, is_current);
-            (
-                !is_launched || choice.awaits_tasks,
-                order,
-                std::cmp::Reverse(site.workers.len()),
-            )
+        let current_site = stored.map(site_of);
+        let current_sessions = stored.map_or(&[][..], |stored| &stored.sessions);
+
+        let choices = sites.iter().filter_map(|site| {
+            let choice = self.choose_in(holder, clock, site, current_sessions)?;
+            Some((site, choice))
         });
-        best.map(|(_, choice)| choice)
+        let (_, best) = choices.min_by_key(|(site, choice)| {
+            let has_launch =
+                holder.is_multi_node() && self.launch_site(holder.job) == Some(site.name);
+            let is_current = current_site == Some(site.name);
+            SiteRank {
+                is_launched: Reverse(has_launch && !choice.awaits_tasks),
+                start: StartRank::new(clock, &choice.start, is_current),
+                workers: Reverse(site.workers.len()),
+            }
+        })?;
+        Some(best)
     }
 
-    /// The stored room, as far as its workers still exist.
+    /// The stored choice, as far as its workers still exist.
     pub(super) fn stay(&self, holder: &Contender, clock: &Clock, stored: &Reservation) -> Choice {
-        let candidates = stored.sessions.iter().filter_map(|id| {
-            let session = self.state.sessions.get(id)?;
-            let shape = *holder
+        let mut candidates = Vec::new();
+        for &id in &stored.sessions {
+            let Some(session) = self.state.sessions.get(&id) else {
+                continue;
+            };
+
+            // A worker that doesn't suit the job was reserved whole, for its place in the pool.
+            let descriptor = &session.descriptor;
+            let shape = holder
                 .requirements
-                .shape_on(&session.descriptor)
-                .unwrap_or(&session.descriptor.capacity);
-            let start = self.start_on(holder, clock, &Worker::of(*id, session), &shape);
-            Some(Candidate {
-                start,
-                on: Some((*id, shape)),
-                is_place: false,
-            })
-        });
-        self.choice_of(
-            holder,
-            clock,
-            (&stored.pool, &stored.zone),
-            &candidates.collect::<Vec<_>>(),
-        )
+                .shape_on(descriptor)
+                .unwrap_or(&descriptor.capacity);
+            let start = self.start_on(holder, clock, &Worker::of(id, session), shape);
+            candidates.push(Candidate::on_worker(id, *shape, start));
+        }
+
+        self.choice_of(holder, clock, site_of(stored), &candidates)
     }
 
+    /// The best workers and places of one site; `None` if they are too few. The job has reserved the `current` sessions so far.
     fn choose_in(
         &self,
         holder: &Contender,
@@ -193,193 +291,257 @@ impl<'s> Planner<'s> {
         site: &Site,
         current: &[u64],
     ) -> Option<Choice> {
-        let wanted = holder.requirements.nodes.max(1) as usize;
-        let order = |one: &Candidate| {
-            preference(
-                clock,
-                &one.start,
-                one.on
-                    .is_none_or(|(id, _)| current.binary_search(&id).is_ok()),
-            )
-        };
-        let mut candidates = self.candidates(holder, clock, site, current);
-        let (free, mut taken, most) = self.places(holder, clock, site);
-        candidates.extend(free);
+        let wanted = holder.tasks_at_once() as usize;
+
+        let mut candidates = self.worker_candidates(holder, clock, site, current);
+        let mut places = self.places(holder, clock, site.name);
+        candidates.extend(places.free);
+
         // Other machines are replaced only for nodes that have no other prospect.
-        let prospects = candidates.iter().filter(|one| one.start.is_known()).count();
-        taken.sort_by_key(order);
-        candidates.extend(
-            taken
-                .into_iter()
-                .take(wanted.saturating_sub(prospects).min(most)),
-        );
-        candidates.sort_by_key(order);
-        Some(self.choice_of(
-            holder,
-            clock,
-            (site.pool, site.zone),
-            candidates.get(..wanted)?,
-        ))
+        let prospects = candidates
+            .iter()
+            .filter(|candidate| candidate.start.is_known())
+            .count();
+        let replaced = wanted.saturating_sub(prospects).min(places.refillable);
+        places
+            .occupied
+            .sort_by_key(|candidate| candidate.rank(clock, current));
+        candidates.extend(places.occupied.into_iter().take(replaced));
+
+        candidates.sort_by_key(|candidate| candidate.rank(clock, current));
+        let chosen = candidates.get(..wanted)?;
+        Some(self.choice_of(holder, clock, site.name, chosen))
     }
 
+    /// Combines the `chosen` candidates, which start when the last of them is free.
     fn choice_of(
         &self,
         holder: &Contender,
         clock: &Clock,
-        site: (&str, &str),
+        site: SiteName,
         chosen: &[Candidate],
     ) -> Choice {
-        let mut capacities: Vec<(u64, Shape)> = chosen.iter().filter_map(|one| one.on).collect();
-        capacities.sort_unstable();
         let now = Start::at(clock.now_ms);
-        Choice {
-            start: chosen.iter().fold(now, |start, one| start.and(one.start)),
-            site: (holder.requirements.nodes > 0 && !(site.0.is_empty() && chosen.is_empty()))
-                .then(|| (site.0.to_owned(), site.1.to_owned())),
-            sessions: capacities.iter().map(|(id, _)| *id).collect(),
-            workers: capacities
-                .iter()
-                .filter_map(|(id, shape)| Some((self.position_of(*id)?, *shape)))
-                .collect(),
-            needs_places: chosen.iter().any(|one| one.is_place),
-            awaits_tasks: chosen
-                .iter()
-                .any(|one| (one.on.is_some() && one.start != now) || !one.start.is_known()),
+        let mut choice = Choice::without_workers(now);
+        for candidate in chosen {
+            choice.start = choice.start.and(candidate.start);
         }
+        choice.needs_places = chosen.iter().any(|candidate| candidate.is_place);
+        choice.awaits_tasks = chosen.iter().any(|candidate| candidate.awaits_tasks(now));
+
+        let is_nowhere = site.pool.is_empty() && chosen.is_empty();
+        if holder.is_multi_node() && !is_nowhere {
+            choice.site = Some(ChosenSite {
+                pool: site.pool.to_owned(),
+                zone: site.zone.to_owned(),
+            });
+        }
+
+        let mut capacities: Vec<SessionCapacity> =
+            chosen.iter().filter_map(|candidate| candidate.on).collect();
+        capacities.sort_unstable();
+        choice.sessions = capacities.iter().map(|capacity| capacity.session).collect();
+        for SessionCapacity { session, shape } in capacities {
+            if let Some(position) = self.position_of(session) {
+                choice.workers.push(ChosenWorker { position, shape });
+            }
+        }
+        choice
     }
 
     /// The site's workers that are reserved already or lack the least, since each costs a look at its tasks.
-    fn candidates(
+    fn worker_candidates(
         &self,
         holder: &Contender,
         clock: &Clock,
         site: &Site,
         current: &[u64],
     ) -> Vec<Candidate> {
-        let wanted = holder.requirements.nodes.max(1) as usize;
-        let mut workers: Vec<&Worker> = site.workers.iter().map(|at| &self.workers[*at]).collect();
+        let mut workers: Vec<&Worker> = site
+            .workers
+            .iter()
+            .map(|position| &self.workers[*position])
+            .collect();
         workers.sort_by_cached_key(|worker| {
-            let lacking = holder
-                .requirements
-                .shape()
-                .less(&worker.free)
-                .millionths_of(&worker.descriptor.capacity);
-            (current.binary_search(&worker.session).is_err(), lacking)
+            let is_current = current.binary_search(&worker.session).is_ok();
+            let lacking = holder.requirements.shape().less(&worker.free);
+            (
+                Reverse(is_current),
+                lacking.millionths_of(&worker.descriptor.capacity),
+            )
         });
+
+        let wanted = holder.tasks_at_once() as usize;
         let mut candidates = Vec::new();
-        let mut near = 0;
-        let mut known = 0;
+        let mut near_starts = 0;
+        let mut known_starts = 0;
         for worker in workers {
-            if candidates.len()
-                >= wanted
-                    + MAX_COMPARED_WORKERS[usize::from(near < wanted) + usize::from(known < wanted)]
-            {
+            let max_spares = if near_starts < wanted && known_starts < wanted {
+                MAX_SPARES_IF_UNKNOWN
+            } else if near_starts < wanted || known_starts < wanted {
+                MAX_SPARES_IF_FAR
+            } else {
+                MAX_SPARES_IF_NEAR
+            };
+            if candidates.len() >= wanted + max_spares {
                 break;
             }
-            let shapes = holder
-                .requirements
-                .shapes
-                .iter()
-                .filter(|shape| shape.fits(&worker.descriptor.capacity));
-            let shapes = shapes.filter(|shape| self.is_allowed(holder, shape));
-            let starts = shapes.map(|shape| (self.start_on(holder, clock, worker, shape), *shape));
-            let Some((start, shape)) = starts.min_by_key(|(start, _)| start.due_ms) else {
+
+            let Some(candidate) = self.candidate_on(holder, clock, worker) else {
                 continue;
             };
-            near += usize::from(clock.is_near(&start));
-            known += usize::from(start.is_known());
-            candidates.push(Candidate {
-                start,
-                on: Some((worker.session, shape)),
-                is_place: false,
-            });
+            near_starts += usize::from(clock.is_near(&candidate.start));
+            known_starts += usize::from(candidate.start.is_known());
+            candidates.push(candidate);
         }
         candidates
     }
 
-    /// The free places of a site's pool, those of machines that the job can't use, and how many of these it could refill.
-    fn places(
+    /// The alternative that starts first on a worker, among those that the worker and the limits could allow.
+    fn candidate_on(
         &self,
         holder: &Contender,
         clock: &Clock,
-        site: &Site,
-    ) -> (Vec<Candidate>, Vec<Candidate>, usize) {
+        worker: &Worker,
+    ) -> Option<Candidate> {
+        holder
+            .requirements
+            .shapes
+            .iter()
+            .filter(|shape| {
+                shape.fits(&worker.descriptor.capacity) && self.is_allowed(holder, shape)
+            })
+            .map(|shape| {
+                let start = self.start_on(holder, clock, worker, shape);
+                Candidate::on_worker(worker.session, *shape, start)
+            })
+            .min_by_key(|candidate| candidate.start.due_ms)
+    }
+
+    /// The places in a site's pool. Occupied ones are looked at only if the free ones are too few.
+    fn places(&self, holder: &Contender, clock: &Clock, site: SiteName) -> Places {
         let state = self.state;
         let Some(pool) = state.pools.get(site.pool) else {
-            return Default::default();
+            return Places::default();
         };
-        let kept = pool.machines.iter().filter(|(_, machine)| !machine.retired);
-        let sessions: Vec<u64> = kept
+
+        let sessions: Vec<u64> = pool
+            .machines
+            .iter()
+            .filter(|(_, machine)| !machine.retired)
             .filter_map(|(name, machine)| state.session_on(name, machine))
             .collect();
-        let most = state
-            .machines_to_come(site.pool, site.zone, holder.requirements)
-            .min(holder.requirements.nodes) as usize;
-        let free = (pool.max as usize).saturating_sub(sessions.len()).min(most);
-        let booted = Start {
+        let to_come = state.machines_to_come(site.pool, site.zone, holder.requirements);
+        let useful_places = to_come.min(holder.requirements.nodes) as usize;
+        let free_places = (pool.max as usize)
+            .saturating_sub(sessions.len())
+            .min(useful_places);
+
+        let start = self.start_of_new_machine(holder, clock, site.pool, pool);
+        let mut places = Places {
+            free: (0..free_places)
+                .map(|_| Candidate {
+                    start,
+                    on: None,
+                    is_place: true,
+                })
+                .collect(),
+            occupied: Vec::new(),
+            refillable: useful_places - free_places,
+        };
+
+        if places.refillable > 0 {
+            places.occupied = sessions
+                .iter()
+                .filter_map(|id| self.occupied_place(holder, clock, site.zone, *id))
+                .take(MAX_SPARES_IF_UNKNOWN)
+                .collect();
+        }
+        places
+    }
+
+    /// The moment at which a machine in a free place of a pool has booted; unknown if another job keeps the places.
+    fn start_of_new_machine(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+        name: &str,
+        pool: &Pool,
+    ) -> Start {
+        if self.keeper_of_places(holder, name).is_some() {
+            return Start::UNKNOWN;
+        }
+
+        Start {
             due_ms: clock.now_ms + pool.boot_ms.max(1),
             is_certain: false,
             ..Start::at(clock.now_ms)
-        };
-        let booted = if self.keeper_of_places(holder, site.pool).is_some() {
-            Start::UNKNOWN
-        } else {
-            booted
-        };
-        let taken = sessions.iter().filter(|_| free < most).filter_map(|id| {
-            let session = &state.sessions[id];
-            let suits = session.accepts()
-                && session.descriptor.zone() == site.zone
-                && holder.requirements.shape_on(&session.descriptor).is_some();
-            (!suits && session.cordoned.is_none()).then(|| {
-                let unheard = Worker::of(*id, session);
-                let whole = session.descriptor.capacity;
-                let worker = self
-                    .position_of(*id)
-                    .map_or(&unheard, |at| &self.workers[at]);
-                Candidate {
-                    start: self.start_on(holder, clock, worker, &whole),
-                    on: Some((*id, whole)),
-                    is_place: true,
-                }
-            })
-        });
-        let places = (0..free).map(|_| Candidate {
-            start: booted,
-            on: None,
-            is_place: true,
-        });
-        (
-            places.collect(),
-            taken.take(MAX_COMPARED_WORKERS[2]).collect(),
-            most - free,
-        )
+        }
     }
 
-    /// Whether a pool has started a machine for other work since a multi-node job's reservation, and it has run nothing yet.
-    pub(super) fn is_new_machine(&self, worker: &Worker, held: &PlannedReservation) -> bool {
-        let Some(health) = self
-            .state
-            .sessions
-            .get(&worker.session)
-            .map(|session| &session.health)
-        else {
+    /// The place of a session's machine, which is free once the worker is idle. `None` if the job can use the worker itself, or
+    /// the worker is cordoned.
+    fn occupied_place(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+        zone: &str,
+        session_id: u64,
+    ) -> Option<Candidate> {
+        let session = &self.state.sessions[&session_id];
+        if suits_node(session, zone, holder.requirements) || session.cordoned.is_some() {
+            return None;
+        }
+
+        let worker = match self.position_of(session_id) {
+            Some(position) => &self.workers[position],
+            None => &Worker::of(session_id, session),
+        };
+        let whole_worker = session.descriptor.capacity;
+        Some(Candidate {
+            start: self.start_on(holder, clock, worker, &whole_worker),
+            on: Some(SessionCapacity {
+                session: session_id,
+                shape: whole_worker,
+            }),
+            is_place: true,
+        })
+    }
+
+    /// Whether a pool has started a machine for other work since a reservation that still waits for tasks, and the machine has
+    /// run nothing yet.
+    pub(super) fn is_new_machine(&self, worker: &Worker, reservation: &PlannedReservation) -> bool {
+        if !reservation.choice.awaits_tasks || !self.is_unused(worker) {
+            return false;
+        }
+        let Some(machine) = self.machine_of(worker.descriptor) else {
             return false;
         };
-        let is_unused =
-            worker.leases == 0 && health.succeeded_ms.is_none() && health.failing_since_ms == 0;
-        let pool = self
-            .state
-            .pools
-            .get(&*worker.descriptor.pool)
-            .filter(|_| is_unused && held.choice.awaits_tasks);
-        pool.and_then(|pool| pool.machines.get(&pool.machine_of(worker.descriptor)?))
-            .is_some_and(|machine| {
-                machine.since_ms >= held.clock.since_ms
-                    && machine
-                        .launch
-                        .as_ref()
-                        .is_none_or(|launch| launch.job_id != held.holder.job)
-            })
+
+        let launched_for = machine.launch.as_ref().map(|launch| launch.job_id);
+        machine.since_ms >= reservation.clock.since_ms
+            && launched_for != Some(reservation.holder.job)
+    }
+
+    fn machine_of(&self, descriptor: &WorkerDescriptor) -> Option<&'s Machine> {
+        let pool = self.state.pools.get(&*descriptor.pool)?;
+        pool.machines.get(&pool.machine_of(descriptor)?)
+    }
+}
+
+fn site_of(stored: &Reservation) -> SiteName<'_> {
+    SiteName {
+        pool: &stored.pool,
+        zone: &stored.zone,
+    }
+}
+
+/// Adds a site without workers, unless the list has one of this name.
+fn add_site<'s>(sites: &mut Vec<Site<'s>>, name: SiteName<'s>) {
+    if sites.iter().all(|site| site.name != name) {
+        sites.push(Site {
+            name,
+            workers: Vec::new(),
+        });
     }
 }

@@ -3,12 +3,14 @@
 use super::Contender;
 use crate::{
     job::{Job, Lease},
-    plan::{Planner, Worker},
+    plan::{Planner, Worker, earliest},
     resources::{session::Session, shape::Shape},
 };
 
 /// The longest time limit with which a task is backfilled beside one that may end at any moment.
 const SHORT_MS: u64 = 60_000;
+/// The time limit of a task that has none.
+pub(super) const NO_TIME_LIMIT: u64 = 0;
 
 /// The moment at which some room is free. All times are log times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,9 +57,24 @@ impl Start {
             due_ms: self.due_ms.max(other.due_ms),
             is_certain: self.is_certain && other.is_certain,
             backfill_ms: self.backfill_ms.max(other.backfill_ms),
-            review_ms: self.review_ms.into_iter().chain(other.review_ms).min(),
+            review_ms: earliest(self.review_ms, other.review_ms),
         };
         if both.is_known() { both } else { Self::UNKNOWN }
+    }
+}
+
+/// A lease, and the moment at which it is expected to end.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LeaseEnd<'s> {
+    at: Start,
+    pub job: &'s Job,
+    pub lease: &'s Lease,
+}
+
+impl LeaseEnd<'_> {
+    /// The resources of the lease.
+    pub fn shape(&self) -> Shape {
+        self.lease.shape(self.job.settings.shape())
     }
 }
 
@@ -75,45 +92,65 @@ impl Clock {
         start.backfill_ms <= self.now_ms + self.patience_ms
     }
 
-    /// The end of a task that began at a time, with a limit or with 0 for none.
+    /// The end of a task that began at a time, with a time limit or [`NO_TIME_LIMIT`]. It is unknown once the task has
+    /// outlasted its limit by the patience.
     pub fn end(&self, began_ms: u64, limit_ms: u64) -> Start {
         // The patience grows with the wait, so that a stream of long tasks can't keep the start unknown for ever.
-        let patience_ms = self.patience_ms.max(began_ms.saturating_sub(self.since_ms));
+        let waited_ms = began_ms.saturating_sub(self.since_ms);
+        let patience_ms = self.patience_ms.max(waited_ms);
+
         let limit_end_ms = began_ms.saturating_add(limit_ms);
         let overdue_ms = limit_end_ms.saturating_add(patience_ms);
-        let review_ms = Some(overdue_ms);
         if overdue_ms <= self.now_ms {
-            Start::UNKNOWN
-        } else if limit_ms == 0 {
-            let backfill_ms = self.now_ms + SHORT_MS.min(self.patience_ms);
-            Start {
+            return Start::UNKNOWN;
+        }
+
+        if limit_ms == NO_TIME_LIMIT {
+            return Start {
                 awaits_parent: false,
                 due_ms: overdue_ms,
                 is_certain: false,
-                backfill_ms,
-                review_ms,
-            }
-        } else {
-            Start {
-                is_certain: self.now_ms < limit_end_ms,
-                review_ms,
-                ..Start::at(limit_end_ms.max(self.now_ms))
-            }
+                backfill_ms: self.now_ms + SHORT_MS.min(self.patience_ms),
+                review_ms: Some(overdue_ms),
+            };
+        }
+
+        Start {
+            is_certain: self.now_ms < limit_end_ms,
+            review_ms: Some(overdue_ms),
+            ..Start::at(limit_end_ms.max(self.now_ms))
         }
     }
 
-    /// Lets tasks end in their expected order until `frees` says that this is enough.
-    pub fn after<T>(&self, mut ends: Vec<(Start, T)>, mut frees: impl FnMut(T) -> bool) -> Start {
-        ends.sort_by_key(|(end, _)| *end);
+    /// Passes the leases to `frees_enough` in the order of their ends, and returns the moment at which it first says yes.
+    pub fn after(
+        &self,
+        mut ends: Vec<LeaseEnd>,
+        mut frees_enough: impl FnMut(&LeaseEnd) -> bool,
+    ) -> Start {
+        ends.sort_by_key(|end| end.at);
+
         let mut start = Start::at(self.now_ms);
-        for (end, task) in ends {
-            start = start.and(end);
-            if frees(task) {
+        for end in &ends {
+            start = start.and(end.at);
+            if frees_enough(end) {
                 return start;
             }
         }
+
         // The rest has gone to grants and claims of this plan.
-        start.and(self.end(self.now_ms, 0))
+        start.and(self.end(self.now_ms, NO_TIME_LIMIT))
+    }
+
+    /// The end of a node of the reserving job itself. Those were asked to stop when the job got the reservation.
+    fn end_of_own_node(&self) -> Start {
+        // Before rules 9, a stored reservation has no age.
+        let stopped_ms = if self.since_ms > 0 {
+            self.since_ms
+        } else {
+            self.now_ms
+        };
+        self.end(stopped_ms, NO_TIME_LIMIT)
     }
 }
 
@@ -127,46 +164,41 @@ impl<'s> Planner<'s> {
     }
 
     /// The expected end of each lease of a worker.
-    pub(super) fn ends_on<'a>(
-        &'a self,
+    pub(super) fn ends_on(
+        &self,
         holder: &Contender,
-        clock: Clock,
-        session: &'a Session,
-    ) -> impl Iterator<Item = (Start, (&'a Job, &'a Lease))> + use<'a, 's> {
-        let own_gang = (holder.requirements.nodes > 0).then_some(holder.job);
-        session
-            .holds
-            .leases
-            .iter()
-            .filter_map(move |&(id, ordinal)| {
-                let job = self.job(id);
-                let record = job.records.get(&ordinal)?;
-                let lease = record.lease()?;
-                let end = match record.eviction.as_deref() {
-                    Some(stop) => clock.end(stop.since_ms, stop.stopped_ms() - stop.since_ms),
-                    // The job's own nodes were asked to stop when it got the reservation.
-                    None if own_gang == Some(id) => clock.end(
-                        if clock.since_ms > 0 {
-                            clock.since_ms
-                        } else {
-                            clock.now_ms
-                        },
-                        0,
-                    ),
-                    None => clock.end(lease.granted_ms, job.settings.requirements.time_limit_ms),
-                };
-                let awaits_parent = self.state.indexes.children_of(id).next().is_some();
-                Some((
-                    Start {
-                        awaits_parent,
-                        ..end
-                    },
-                    (job, lease),
-                ))
-            })
+        clock: &Clock,
+        session: &Session,
+    ) -> impl Iterator<Item = LeaseEnd<'s>> {
+        let leases = session.holds.leases.iter();
+        leases.filter_map(move |&(job_id, ordinal)| self.end_of(holder, clock, job_id, ordinal))
     }
 
-    /// The moment at which a worker has room of this shape for a job.
+    /// The expected end of a task's lease, if it has one.
+    fn end_of(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+        job_id: u64,
+        ordinal: u32,
+    ) -> Option<LeaseEnd<'s>> {
+        let job = self.job(job_id);
+        let record = job.records.get(&ordinal)?;
+        let lease = record.lease()?;
+
+        let mut at = if let Some(eviction) = record.eviction.as_deref() {
+            clock.end(eviction.since_ms, eviction.stopped_ms() - eviction.since_ms)
+        } else if holder.is_multi_node() && holder.job == job_id {
+            clock.end_of_own_node()
+        } else {
+            clock.end(lease.granted_ms, job.settings.requirements.time_limit_ms)
+        };
+        at.awaits_parent = self.state.indexes.children_of(job_id).next().is_some();
+
+        Some(LeaseEnd { at, job, lease })
+    }
+
+    /// The moment at which a worker has capacity of this shape for a job.
     pub(super) fn start_on(
         &self,
         holder: &Contender,
@@ -174,28 +206,31 @@ impl<'s> Planner<'s> {
         worker: &Worker,
         shape: &Shape,
     ) -> Start {
-        let mut others = worker.reserved.iter().filter(|kept| {
-            !kept.admits(holder.requirements) && !self.passes(holder, &kept.reservation)
+        let is_behind_reservation = worker.reserved.iter().any(|other| {
+            !other.admits(holder.requirements)
+                && !self.passes(holder, &other.reservation)
+                && !worker.fits_beside(shape, other)
         });
-        if others.any(|kept| !shape.fits(&worker.free.less(&kept.shape))) {
+        if is_behind_reservation {
             return Start::UNKNOWN;
         }
         if shape.fits(&worker.free) {
             return Start::at(clock.now_ms);
         }
-        let ends = self
-            .state
-            .sessions
-            .get(&worker.session)
-            .into_iter()
-            .flat_map(|one| self.ends_on(holder, *clock, one));
+
+        let mut ends = Vec::new();
+        if let Some(session) = self.state.sessions.get(&worker.session) {
+            // A lease that is held ahead has no capacity to give back.
+            ends.extend(
+                self.ends_on(holder, clock, session)
+                    .filter(|end| !end.lease.ahead),
+            );
+        }
+
         let mut free = worker.free;
-        clock.after(
-            ends.filter(|(_, (_, lease))| !lease.ahead).collect(),
-            |(job, lease)| {
-                free.add(&lease.shape(job.settings.shape()));
-                shape.fits(&free)
-            },
-        )
+        clock.after(ends, |end| {
+            free.add(&end.shape());
+            shape.fits(&free)
+        })
     }
 }
