@@ -16,13 +16,14 @@ pub(super) struct Worker<'s> {
     pub free: Shape,
     /// The number of leases held ahead of need.
     pub ahead: usize,
+    /// The worker gets no grants ahead of need.
     pub sated: bool,
     pub leases: usize,
-    pub tenure: WorkerLifetime,
-    /// The job of the worker's last grant in this plan; 0: none.
-    pub granted: u64,
+    pub lifetime: WorkerLifetime,
+    /// The job of the worker's last grant in this plan.
+    pub last_granted_job: Option<u64>,
     /// The reservations on this worker, oldest first.
-    pub kept: Vec<ReservedCapacity<'s>>,
+    pub reserved: Vec<ReservedCapacity<'s>>,
 }
 
 /// Whether a worker comes and goes with the work. Tasks take the kinds in this order.
@@ -39,7 +40,7 @@ pub(super) enum WorkerLifetime {
 /// Capacity that is reserved on a worker.
 #[derive(Debug, Clone)]
 pub(super) struct ReservedCapacity<'s> {
-    pub held: Rc<PlannedReservation<'s>>,
+    pub reservation: Rc<PlannedReservation<'s>>,
     pub shape: Shape,
     /// The machine was or would be started for other work, which it takes even without a time limit.
     pub is_new: bool,
@@ -48,7 +49,7 @@ pub(super) struct ReservedCapacity<'s> {
 impl ReservedCapacity<'_> {
     /// Whether any job with these requirements may use the room for now.
     pub fn admits(&self, requirements: &Requirements) -> bool {
-        self.held.backfills(requirements) || (self.is_new && requirements.time_limit_ms == 0)
+        self.reservation.backfills(requirements) || (self.is_new && requirements.time_limit_ms == 0)
     }
 }
 
@@ -62,9 +63,9 @@ impl<'s> Worker<'s> {
             ahead: 0,
             sated: false,
             leases: 0,
-            tenure: WorkerLifetime::Fixed,
-            granted: 0,
-            kept: Vec::new(),
+            lifetime: WorkerLifetime::Fixed,
+            last_granted_job: None,
+            reserved: Vec::new(),
         }
     }
 
@@ -78,8 +79,14 @@ impl<'s> Worker<'s> {
         }
     }
 
+    /// Takes the capacity for one task, which must be free.
+    pub fn lease(&mut self, shape: &Shape) {
+        self.free.subtract(shape);
+        self.leases += 1;
+    }
+
     /// The share of its cpus that is free.
-    pub fn share(&self) -> f64 {
+    pub fn free_share(&self) -> f64 {
         self.free.cpu_milli as f64 / self.descriptor.capacity.cpu_milli.max(1) as f64
     }
 
@@ -88,26 +95,43 @@ impl<'s> Worker<'s> {
         requirements.unmet(self.descriptor).is_none() && shape.fits(&self.descriptor.capacity)
     }
 
+    /// Whether the worker has joined or is outside of pools, and could run some alternative of the task if it were idle.
+    pub fn is_reservable_for(&self, requirements: &Requirements) -> bool {
+        self.lifetime != WorkerLifetime::Expected
+            && requirements.shape_on(self.descriptor).is_some()
+    }
+
     /// Whether a task without precedence may start on the worker now.
     pub fn fits(&self, requirements: &Requirements, shape: &Shape) -> bool {
         shape.fits(&self.free) && self.barrier(requirements, shape, |_| false).is_none()
     }
 
     /// The first reservation that keeps a task out: the task doesn't fit beside it, pass it or backfill it.
+    ///
+    /// Contests every reservation whose capacity the task needs and doesn't pass, so that it is stored: `explain` must know
+    /// those behind the first too.
     pub fn barrier(
         &self,
         requirements: &Requirements,
         shape: &Shape,
         passes: impl Fn(&PlannedReservation) -> bool,
     ) -> Option<&PlannedReservation<'s>> {
-        let mut wanted = self
-            .kept
-            .iter()
-            .filter(|kept| !shape.fits(&self.free.less(&kept.shape)) && !passes(&kept.held));
-        // All are contested, and so stored: `explain` must know the one behind the first too.
-        wanted.clone().for_each(|kept| kept.held.contest());
-        wanted
-            .find(|kept| !kept.admits(requirements))
-            .map(|kept| &*kept.held)
+        let mut first = None;
+        for reserved in &self.reserved {
+            if self.fits_beside(shape, reserved) || passes(&reserved.reservation) {
+                continue;
+            }
+
+            reserved.reservation.contest();
+            if first.is_none() && !reserved.admits(requirements) {
+                first = Some(&*reserved.reservation);
+            }
+        }
+        first
+    }
+
+    /// Whether a task fits into the free capacity that a reservation leaves.
+    pub fn fits_beside(&self, shape: &Shape, reserved: &ReservedCapacity) -> bool {
+        shape.fits(&self.free.less(&reserved.shape))
     }
 }
