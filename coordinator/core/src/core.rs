@@ -19,7 +19,7 @@ use scheduler::{Applied, Event, Outcome, Rejection, State};
 
 pub use self::routes::{allows, answered_anywhere, roles_of};
 #[cfg(test)]
-pub(crate) use self::routes::{need_of, row};
+pub(crate) use self::routes::{permission_for, row};
 use self::{
     context::{Context, Leadership},
     routes::Parts,
@@ -73,12 +73,12 @@ pub struct Core {
     execs: Execs,
     progress: Progress,
     streams: Streams,
-    paces: SubmitRateLimiter,
+    rate_limiter: SubmitRateLimiter,
     pools: Pools,
     schedules: Schedules,
     specs: Specs,
     planning: Planning,
-    marks: ConsistencyChecker,
+    consistency: ConsistencyChecker,
     history: History,
     outboxes: Outboxes,
     snapshots: Snapshots,
@@ -118,9 +118,9 @@ const LEADERS_TURNS: &[fn(&mut Core)] = &[
     |core| {
         let allows_writes = core.write_gate.is_open(&core.context);
         core.schedules
-            .lead(&mut core.context, &core.marks, allows_writes);
+            .lead(&mut core.context, &core.consistency, allows_writes);
     },
-    |core| core.marks.propose(&mut core.context),
+    |core| core.consistency.propose(&mut core.context),
     |core| core.history.tick(&mut core.context),
     |core| core.outboxes.tick(&mut core.context),
     Core::propose,
@@ -155,11 +155,11 @@ impl Core {
             execs: Execs::default(),
             progress: Progress::default(),
             streams: Streams::default(),
-            paces: SubmitRateLimiter::default(),
+            rate_limiter: SubmitRateLimiter::default(),
             pools: Pools::default(),
             specs: Specs::default(),
             planning: Planning::default(),
-            marks: ConsistencyChecker::default(),
+            consistency: ConsistencyChecker::default(),
             history: History::default(),
             outboxes: Outboxes::default(),
             snapshots: Snapshots::default(),
@@ -267,17 +267,17 @@ impl Core {
                 index,
                 digest,
                 took_ms,
-            } => self.marks.digested(index, digest, took_ms),
+            } => self.consistency.digested(index, digest, took_ms),
             Input::SegmentsHeld { first, last } => {
                 if self.history.segments_held(first, last) {
-                    self.marks.tell();
+                    self.consistency.tell();
                 }
             }
             Input::HistoryRead { ticket, archives } => {
                 if let Some((call, purpose)) =
                     self.history.fetched(&mut self.context, ticket, archives)
                 {
-                    self.parts().go_on(call, purpose);
+                    self.parts().resume(call, purpose);
                 }
             }
             Input::Summarized {
@@ -336,12 +336,12 @@ impl Core {
 
     /// The newest digest of the whole state, with its log index.
     pub fn newest_whole_digest(&self) -> Option<(u64, [u8; 32])> {
-        self.marks.newest_whole()
+        self.consistency.newest_whole()
     }
 
     /// Whether the replicas have diverged and no digest has a majority.
     pub fn is_split(&self) -> bool {
-        self.marks.is_split()
+        self.consistency.is_split()
     }
 
     /// The lead of this machine's wall clock over the clock that stamps entries, in milliseconds.
@@ -354,7 +354,7 @@ impl Core {
         if self.context.hear(report) {
             self.history.note(report);
             self.outboxes.note(report);
-            self.marks.reported(report);
+            self.consistency.reported(report);
         }
     }
 
@@ -415,24 +415,24 @@ impl Core {
         let mut decided = entry.commands.iter().zip(&applied.outcomes);
         let rights_changed = self.leads()
             && decided.any(|(command, outcome)| outcome.is_ok() && takes_rights(command));
-        let marks = entry
+        let wholes = entry
             .commands
             .iter()
             .filter_map(|command| match &command.command {
                 Some(Command::Mark(mark)) => Some(mark.whole),
                 _ => None,
             });
-        if let Some(whole) = marks.reduce(|one, other| one | other) {
-            self.marks.note(self.context.state(), whole);
+        if let Some(whole) = wholes.reduce(|one, other| one | other) {
+            self.consistency.note(self.context.state(), whole);
         }
         if entry.proposer == self.context.settings().proposer {
             self.tick_in_flight = false;
-            self.marks.landed();
+            self.consistency.landed();
             self.settle(entry.sequence, applied);
         }
         // The check comes after `settle`, so that the caller who changed the rights still gets an answer.
         if rights_changed {
-            self.ask_rights_again();
+            self.end_calls_with_stale_rights();
         }
     }
 
@@ -453,21 +453,21 @@ impl Core {
                 _ => {}
             }
         }
-        for (session, sheet) in grants::sheets(self.context.state(), events) {
-            self.instruct(session, index, &sheet);
+        for (session, batch) in grants::batches(self.context.state(), events) {
+            self.instruct(session, index, &batch);
         }
     }
 
     /// Ends all calls whose callers may have lost rights. The rights are checked again when they retry.
-    fn ask_rights_again(&mut self) {
+    fn end_calls_with_stale_rights(&mut self) {
         for call in self.context.calls().bound() {
             self.context.finish(call, Err(refusal::rights_changed()));
         }
     }
 
-    fn instruct(&mut self, session: u64, index: u64, sheet: &InstructionBatch) {
+    fn instruct(&mut self, session: u64, index: u64, batch: &InstructionBatch) {
         if let Some(stream) = self.sessions.attachment(session) {
-            self.specs.instruct(&mut self.context, stream, index, sheet);
+            self.specs.instruct(&mut self.context, stream, index, batch);
         }
     }
 
@@ -495,10 +495,11 @@ impl Core {
             },
             Waiter::OpenSession(call) => self.sessions.opened(&mut self.context, call, outcome),
             Waiter::Resume(call) => {
-                if let Some(back) = self.sessions.resumed(&mut self.context, call) {
-                    self.logs.ask_again(back.session);
-                    let sheet = InstructionBatch::for_resumed_session(self.context.state(), &back);
-                    self.instruct(back.session, self.context.state().applied_index(), &sheet);
+                if let Some(resume) = self.sessions.resumed(&mut self.context, call) {
+                    self.logs.ask_again(resume.session);
+                    let batch =
+                        InstructionBatch::for_resumed_session(self.context.state(), &resume);
+                    self.instruct(resume.session, self.context.state().applied_index(), &batch);
                 }
             }
             Waiter::Report { call, answers } => {
@@ -562,7 +563,7 @@ impl Core {
 
     fn dropped(&mut self, sequence: u64) {
         self.tick_in_flight = false;
-        self.marks.landed();
+        self.consistency.landed();
         self.tick_not_before_ms = self.context.now_ms() + limits::DROPPED_PAUSE_MS;
         for waiter in self.context.dropped(sequence) {
             self.abandon(waiter, refusal::leader_changed());
@@ -574,7 +575,7 @@ impl Core {
         self.context.restore(index, state);
         self.watches = Watches::beginning(index);
         self.specs = Specs::default();
-        self.marks.restored();
+        self.consistency.restored();
         self.history.restored();
         self.snapshots.restored();
     }
@@ -604,10 +605,10 @@ impl Core {
         self.planning.reset();
         self.pools.start_leading(term);
         self.tick_in_flight = false;
-        self.marks.start_leading();
+        self.consistency.start_leading();
         self.history.start_leading();
         for (call, parked) in std::mem::take(&mut self.parked) {
-            self.take_in(call, parked);
+            self.handle_request(call, parked);
             self.forget_ended();
         }
     }
@@ -643,24 +644,24 @@ impl Core {
             }
             // Messages of streams are void here: the streams ended with this coordinator's leadership.
             (Leadership::Following, _) => {}
-            (Leadership::Leading { .. }, arrived) => self.take_in(call, arrived),
+            (Leadership::Leading { .. }, arrived) => self.handle_request(call, arrived),
             (Leadership::Elected { .. }, arrived) => self.park(call, arrived),
         }
     }
 
-    fn take_in(&mut self, call: CallId, arrived: IncomingRequest) {
+    fn handle_request(&mut self, call: CallId, arrived: IncomingRequest) {
         self.context.begin(Work::Call(call));
         match arrived {
             IncomingRequest::Call(caller, request) => {
                 if self.write_gate.admit(&mut self.context, call, &request) {
-                    self.parts().open(call, caller, request);
+                    self.parts().arrived_at_leader(call, caller, request);
                 }
             }
             IncomingRequest::Worker(message) => self.worker_message(call, message),
             IncomingRequest::Stream(message) => self.streams.message(
                 &mut self.context,
-                &self.marks,
-                &mut self.paces,
+                &self.consistency,
+                &mut self.rate_limiter,
                 call,
                 message,
             ),
@@ -674,13 +675,13 @@ impl Core {
             specs,
             sessions,
             history,
-            marks,
+            consistency,
             inputs,
             execs,
             logs,
             watches,
             streams,
-            paces,
+            rate_limiter,
             pools,
             progress,
             schedules,
@@ -691,13 +692,13 @@ impl Core {
             specs,
             sessions,
             history,
-            marks,
+            consistency,
             inputs,
             execs,
             logs,
             watches,
             streams,
-            paces,
+            rate_limiter,
             pools,
             progress,
             schedules,
@@ -741,7 +742,7 @@ impl Core {
     fn answer_ready(&mut self) {
         for reader in self.context.take_ready_readers() {
             match reader {
-                Reader::Query { origin, request } => self.parts().answer(origin, request),
+                Reader::Query { origin, request } => self.parts().answer_read(origin, request),
                 Reader::Renewal {
                     call,
                     session,
@@ -790,7 +791,7 @@ impl Core {
 
     /// Runs the upkeep that leaders and followers share.
     fn tick_member(&mut self) {
-        self.marks
+        self.consistency
             .tick(&mut self.context, self.history.held_through());
         self.history.keep_segments(&mut self.context);
     }

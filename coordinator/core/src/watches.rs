@@ -53,7 +53,7 @@ pub(crate) struct Watches {
 }
 
 /// Watching tasks needs the right to read, because their ends carry their output.
-fn deed(request: &WatchJobsRequest) -> Action {
+fn action_of(request: &WatchJobsRequest) -> Action {
     if request.tasks {
         Action::Read
     } else {
@@ -62,16 +62,16 @@ fn deed(request: &WatchJobsRequest) -> Action {
 }
 
 /// The caller must be allowed to see every job that is named; other watches are filtered instead.
-pub(crate) fn need(request: &WatchJobsRequest) -> Permission {
+pub(crate) fn permission_for(request: &WatchJobsRequest) -> Permission {
     if request.job_ids.is_empty() {
         Permission::AnyRole
     } else {
-        Permission::Jobs(deed(request), request.job_ids.clone())
+        Permission::Jobs(action_of(request), request.job_ids.clone())
     }
 }
 
 /// The jobs that a watch request selects.
-fn wanted(
+fn scope_of(
     request: &WatchJobsRequest,
     caller: &str,
     rights: &Rights,
@@ -109,7 +109,7 @@ fn wanted(
             owner: caller.to_owned(),
             queues: Default::default(),
         }),
-        Owners::Everyone | Owners::Unspecified => rights.sight(deed(request)),
+        Owners::Everyone | Owners::Unspecified => rights.sight(action_of(request)),
     };
     Ok(WatchScope::Labels(
         request.labels.clone().into_iter().collect(),
@@ -189,7 +189,7 @@ impl Watches {
                 .flatten()
             {
                 if let Some(watcher) = self.watchers.get_mut(call)
-                    && watcher.wanted().includes(change.job(), state)
+                    && watcher.scope().includes(change.job(), state)
                 {
                     watcher.note(change, state, now_ms);
                 }
@@ -203,7 +203,7 @@ impl Watches {
             let Some(watcher) = self.watchers.get_mut(call) else {
                 continue;
             };
-            match (watcher.wanted(), whose) {
+            match (watcher.scope(), whose) {
                 (_, None) => watcher.schedule_reset(now_ms),
                 (WatchScope::Labels(_, Some(sight)), Some((owner, queue)))
                     if !sight.includes(owner, queue) => {}
@@ -213,11 +213,11 @@ impl Watches {
     }
 
     /// Refuses a watch that names more than its caller may watch.
-    fn admit(&self, caller: &str, wanted: &WatchScope) -> Result<(), Refusal> {
+    fn admit(&self, caller: &str, scope: &WatchScope) -> Result<(), Refusal> {
         let mine = self.by_caller.get(caller).copied().unwrap_or_default();
         let all: usize = self.by_caller.values().sum();
         let share = share(limits::MAX_WATCHED_JOBS, all - mine);
-        if mine + wanted.size() <= share {
+        if mine + scope.size() <= share {
             return Ok(());
         }
         let message =
@@ -232,8 +232,8 @@ impl Watches {
     }
 
     fn add(&mut self, call: CallId, watcher: Watcher) {
-        *self.by_caller.entry(watcher.caller().clone()).or_default() += watcher.wanted().size();
-        match watcher.wanted() {
+        *self.by_caller.entry(watcher.caller().clone()).or_default() += watcher.scope().size();
+        match watcher.scope() {
             WatchScope::Jobs(jobs) => jobs
                 .iter()
                 .for_each(|job| _ = self.by_job.entry(*job).or_default().insert(call)),
@@ -263,12 +263,12 @@ impl Watches {
             return;
         };
         if let Some(watched) = self.by_caller.get_mut(watcher.caller()) {
-            *watched -= watcher.wanted().size();
+            *watched -= watcher.scope().size();
             if *watched == 0 {
                 self.by_caller.remove(watcher.caller());
             }
         }
-        match watcher.wanted() {
+        match watcher.scope() {
             WatchScope::Jobs(jobs) => jobs
                 .iter()
                 .for_each(|job| leave(&mut self.by_job, job, call)),
@@ -304,22 +304,26 @@ impl Watches {
     }
 
     /// Resets the watches with the most pending changes until all are within the limits.
-    fn bound_notes(&mut self, now_ms: u64) {
-        let notes = self.watchers.values().map(|watcher| watcher.notes());
-        let (mut all, most) =
-            notes.fold((0, 0), |(all, most), notes| (all + notes, notes.max(most)));
+    fn bound_pending_changes(&mut self, now_ms: u64) {
+        let pending_changes = self
+            .watchers
+            .values()
+            .map(|watcher| watcher.pending_changes());
+        let (mut all, most) = pending_changes.fold((0, 0), |(all, most), pending_changes| {
+            (all + pending_changes, pending_changes.max(most))
+        });
         if all <= limits::MAX_PENDING_CHANGES && most <= limits::MAX_PENDING_CHANGES_PER_WATCH {
             return;
         }
         while let Some(most) = self
             .watchers
             .values_mut()
-            .max_by_key(|watcher| watcher.notes())
+            .max_by_key(|watcher| watcher.pending_changes())
             && (all > limits::MAX_PENDING_CHANGES
-                || most.notes() > limits::MAX_PENDING_CHANGES_PER_WATCH)
+                || most.pending_changes() > limits::MAX_PENDING_CHANGES_PER_WATCH)
         {
-            all -= most.notes();
-            most.forget(now_ms);
+            all -= most.pending_changes();
+            most.drop_changes(now_ms);
         }
     }
 
@@ -332,7 +336,7 @@ impl Watches {
         request: &WatchJobsRequest,
     ) -> Result<(), Refusal> {
         let call = origin.call;
-        let wanted = wanted(
+        let scope = scope_of(
             request,
             &origin.caller.name,
             &Rights::of(context.state(), &origin.caller),
@@ -357,9 +361,9 @@ impl Watches {
             .caller(call)
             .cloned()
             .unwrap_or_else(|| "".into());
-        self.admit(&caller, &wanted)?;
-        let mut watcher = Watcher::new(wanted, caller, request.tasks, patience_ms);
-        match known.and_then(|index| self.missed(context, watcher.wanted(), index)) {
+        self.admit(&caller, &scope)?;
+        let mut watcher = Watcher::new(scope, caller, request.tasks, patience_ms);
+        match known.and_then(|index| self.missed(context, watcher.scope(), index)) {
             Some(missed) => missed
                 .into_iter()
                 .for_each(|change| watcher.note(change, context.state(), context.now_ms())),
@@ -370,7 +374,7 @@ impl Watches {
     }
 
     /// The changes above an index, or nothing when some of them are forgotten.
-    fn missed(&self, context: &Context, wanted: &WatchScope, index: u64) -> Option<Vec<Change>> {
+    fn missed(&self, context: &Context, scope: &WatchScope, index: u64) -> Option<Vec<Change>> {
         if index < self.complete_above {
             return None;
         }
@@ -378,32 +382,32 @@ impl Watches {
         let known = self.recent.partition_point(|(at, _)| *at <= index);
         let all = || self.recent.range(known..).map(|(_, change)| *change);
         // The labels of a job in the history aren't known.
-        let by_label = matches!(wanted, WatchScope::Labels(..));
+        let by_label = matches!(scope, WatchScope::Labels(..));
         if by_label && all().any(|change| context.state().labels(change.job()).is_none()) {
             return None;
         }
         Some(
             all()
-                .filter(|change| wanted.includes(change.job(), context.state()))
+                .filter(|change| scope.includes(change.job(), context.state()))
                 .collect(),
         )
     }
 
-    /// Sends each watch its pending changes if its caller has room, with the tasks' answers from `held`.
+    /// Sends each watch its pending changes if its caller has room, with the tasks' answers from `answers`.
     pub(crate) fn feed(
         &mut self,
         context: &mut Context,
         history: &mut History,
-        held: &AnswerCache,
+        answers: &AnswerCache,
     ) {
         let index = self.noted;
         let now_ms = context.now_ms();
-        self.bound_notes(now_ms);
-        let due = |one: &Watcher| one.is_due(now_ms) || one.is_forgotten(now_ms);
+        self.bound_pending_changes(now_ms);
+        let due = |one: &Watcher| one.is_due(now_ms) || one.is_abandoned(now_ms);
         for (call, watcher) in self.watchers.iter_mut().filter(|(_, one)| due(one)) {
             let call = *call;
             context.begin(Work::Call(call));
-            watcher.feed(context, history, held, call, index);
+            watcher.feed(context, history, answers, call, index);
         }
         context.begin(Work::Upkeep);
     }

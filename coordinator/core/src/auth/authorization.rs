@@ -230,10 +230,10 @@ impl<'c> Rights<'c> {
     }
 
     /// Whether the caller may do this to a job of this owner in this queue.
-    pub fn may(&self, deed: Action, (owner, queue): (&str, &str)) -> bool {
+    pub fn may(&self, action: Action, (owner, queue): (&str, &str)) -> bool {
         let is_own =
             owner == self.name && self.roles.as_ref().is_none_or(|roles| !roles.is_empty());
-        match deed {
+        match action {
             Action::See => is_own || self.has(UserRole::Viewer, queue),
             Action::Read | Action::Stop => is_own || self.has(UserRole::Operator, queue),
             Action::Change => self.has(
@@ -265,9 +265,9 @@ impl<'c> Rights<'c> {
         in_queue && (owner.is_empty() || owner == self.name || self.operates_grid())
     }
 
-    /// The filter for lists: the jobs on which the caller may do `deed`. `None` means all jobs.
-    pub fn sight(&self, deed: Action) -> Option<Visibility> {
-        let needed = if deed == Action::See {
+    /// The filter for lists: the jobs on which the caller may do `action`. `None` means all jobs.
+    pub fn sight(&self, action: Action) -> Option<Visibility> {
+        let needed = if action == Action::See {
             UserRole::Viewer
         } else {
             UserRole::Operator
@@ -289,25 +289,25 @@ impl<'c> Rights<'c> {
         })
     }
 
-    /// Refuses a caller who doesn't meet `need`. `whose` returns the owner and queue of an existing job.
+    /// Refuses a caller who lacks `permission`. `whose` returns the owner and queue of an existing job.
     pub fn check<'s>(
         &self,
-        need: &Permission,
+        permission: &Permission,
         whose: impl Fn(u64) -> Option<(&'s str, &'s str)>,
     ) -> Result<(), Refusal> {
         let Some(roles) = &self.roles else {
             return Ok(());
         };
-        let job = |deed: Action, jobs: &[u64]| -> Result<(), Refusal> {
+        let job = |action: Action, jobs: &[u64]| -> Result<(), Refusal> {
             // A missing job passes here; the call's handler reports it.
-            let refused = jobs
-                .iter()
-                .find_map(|job| Some((*job, whose(*job).filter(|place| !self.may(deed, *place))?)));
+            let refused = jobs.iter().find_map(|job| {
+                Some((*job, whose(*job).filter(|place| !self.may(action, *place))?))
+            });
             refused.map_or(Ok(()), |(job, place)| {
-                Err(self.refused_job(deed, job, place))
+                Err(self.refused_job(action, job, place))
             })
         };
-        match need {
+        match permission {
             Permission::Nothing => Ok(()),
             _ if roles.is_empty() => {
                 Err(self.refused("use this grid without a role", "submitter", ""))
@@ -321,7 +321,7 @@ impl<'c> Rights<'c> {
                 Ok(())
             }
             Permission::SubmitSomewhere => Err(self.refused("submit jobs", "submitter", "")),
-            Permission::Jobs(deed, jobs) => job(*deed, jobs),
+            Permission::Jobs(action, jobs) => job(*action, jobs),
             Permission::Submit {
                 queues,
                 awaited,
@@ -359,8 +359,8 @@ impl<'c> Rights<'c> {
         }
     }
 
-    fn refused_job(&self, deed: Action, job: u64, (owner, queue): (&str, &str)) -> Refusal {
-        let (verb, role) = match deed {
+    fn refused_job(&self, action: Action, job: u64, (owner, queue): (&str, &str)) -> Refusal {
+        let (verb, role) = match action {
             Action::See => ("see", "viewer"),
             Action::Read => ("read", "operator"),
             Action::Stop | Action::Change if owner == self.name => ("change", "submitter"),

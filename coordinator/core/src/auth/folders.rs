@@ -136,7 +136,7 @@ fn escaped(name: &str) -> String {
 }
 
 /// A caller gets the folders that a job of theirs would get.
-pub(crate) fn need(asked: &GetFoldersRequest) -> Permission {
+pub(crate) fn permission_for(asked: &GetFoldersRequest) -> Permission {
     if asked.queue.is_empty() {
         return Permission::SubmitSomewhere;
     }

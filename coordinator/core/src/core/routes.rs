@@ -79,13 +79,13 @@ pub(super) struct Parts<'a> {
     pub specs: &'a mut Specs,
     pub sessions: &'a mut Sessions,
     pub history: &'a mut History,
-    pub marks: &'a mut ConsistencyChecker,
+    pub consistency: &'a mut ConsistencyChecker,
     pub inputs: &'a mut Inputs,
     pub execs: &'a mut Execs,
     pub logs: &'a mut Logs,
     pub watches: &'a mut Watches,
     pub streams: &'a mut Streams,
-    pub paces: &'a mut SubmitRateLimiter,
+    pub rate_limiter: &'a mut SubmitRateLimiter,
     pub pools: &'a mut Pools,
     pub progress: &'a mut Progress,
     pub schedules: &'a mut Schedules,
@@ -139,7 +139,7 @@ impl<T: HandlerResult> HandlerResult for Result<T, Refusal> {
 /// the core that are named in front, and who asks.
 macro_rules! calls {
     (parts: $($part:ident)*; who asks: $origin:ident;
-     $($call:ident($request:pat) $audience:ident $kind:ident $need:expr => $answer:expr;)*) => {
+     $($call:ident($request:pat) $audience:ident $kind:ident $permission:expr => $answer:expr;)*) => {
         pub(crate) fn row(request: &Request) -> (Audience, Kind) {
             match request {
                 $(Request::$call(_) => (Audience::$audience, Kind::$kind),)*
@@ -155,9 +155,9 @@ macro_rules! calls {
 
         /// The rights that a call requires of a client who is no admin by certificate.
         #[allow(unused_variables)]
-        pub(crate) fn need_of(request: &Request) -> Permission {
+        pub(crate) fn permission_for(request: &Request) -> Permission {
             match request {
-                $(Request::$call($request) => $need,)*
+                $(Request::$call($request) => $permission,)*
             }
         }
 
@@ -174,7 +174,7 @@ macro_rules! calls {
 
         impl Parts<'_> {
             /// Runs a call's handler, at the moment that its kind prescribes.
-            fn take_up(&mut self, $origin: CallOrigin, request: Request) {
+            fn run_handler(&mut self, $origin: CallOrigin, request: Request) {
                 let call = $origin.call;
                 if let Err(refused) = self.check_rights(&$origin, &request) {
                     return self.context.finish(call, Err(refused));
@@ -192,19 +192,19 @@ macro_rules! calls {
 }
 
 calls! {
-    parts: context specs sessions history marks inputs execs logs watches streams paces pools progress schedules;
+    parts: context specs sessions history consistency inputs execs logs watches streams rate_limiter pools progress schedules;
     who asks: origin;
 
     SubmitJob(asked)      Submitters Write Permission::submit(asked.spec.as_deref()) =>
-        requests::alone(asked).and_then(|asked| requests::submit(context, (marks, paces), &origin, asked));
+        requests::alone(asked).and_then(|asked| requests::submit(context, (consistency, rate_limiter), &origin, asked));
     SubmitJobs(asked)     Submitters Write Permission::submit(&asked.specs) =>
-        requests::submit(context, (marks, paces), &origin, asked)
+        requests::submit(context, (consistency, rate_limiter), &origin, asked)
             .and_then(|submit| context.propose(submit, Waiter::Jobs(origin.call)));
     StreamConnect(_)      AnySubmitter Write Permission::SubmitSomewhere => streams.connected(origin);
-    UploadBlob(asked)     AnySubmitter Write Permission::SubmitSomewhere => requests::upload_blob(context, marks, &origin, asked);
+    UploadBlob(asked)     AnySubmitter Write Permission::SubmitSomewhere => requests::upload_blob(context, consistency, &origin, asked);
     // A front makes these two calls for its caller's `UploadArchive`.
     FindArchive(asked)    AnySubmitter Read Permission::SubmitSomewhere => archives::find(context, &origin, &asked);
-    PinArchive(asked)     AnySubmitter Write Permission::SubmitSomewhere => archives::pin(context, marks, &origin, &asked);
+    PinArchive(asked)     AnySubmitter Write Permission::SubmitSomewhere => archives::pin(context, consistency, &origin, &asked);
     // A front makes these two for `ListResults` and `DeleteResults`.
     FindResults(asked)    Owners Read Permission::read(asked.job_id) => results::find(context, history, &origin, &asked);
     AllowDeleteResults(asked) Guests LeaderRead Permission::Jobs(Action::Clean, vec![asked.job_id]) =>
@@ -223,7 +223,7 @@ calls! {
     // A job that the caller may not see is answered like a missing one.
     InspectJobs(asked)    Clients LeaderRead Permission::AnyRole =>
         inspect::inspect(context, history, (sessions, pools.needs()), &origin, &asked.targets);
-    WatchJobs(asked)      Viewers LeaderRead watches::need(asked) => watches.watch(context, history, &origin, &asked);
+    WatchJobs(asked)      Viewers LeaderRead watches::permission_for(asked) => watches.watch(context, history, &origin, &asked);
     ReadLogs(asked)       Owners LeaderRead Permission::read(asked.job_id) => logs.read(context, history, origin.call, &asked);
     WriteInput(asked)     Editors Write Permission::change(asked.job_id) => inputs.write(context, specs, sessions, &origin, asked);
     ExecTask(asked)       Guests Write Permission::Jobs(Action::Enter, vec![asked.job_id]) => execs.step(context, sessions, &origin, asked);
@@ -250,16 +250,16 @@ calls! {
 
     // `schedules::check_rights` keeps tasks out, and other owners who are not operators.
     SetSchedule(asked)    Submitters Write Permission::submit(&asked.specs) =>
-        schedules.handlers().set(context, marks, origin, asked);
+        schedules.handlers().set(context, consistency, origin, asked);
     GetSchedule(asked)    Clients LeaderRead Permission::AnyRole => schedules.handlers().get(context, &origin, asked);
     ListSchedules(asked)  Clients LeaderRead Permission::AnyRole => schedules.handlers().list(context, &origin, &asked);
     PauseSchedule(asked)  Clients Write Permission::AnyRole => schedules::pause(&origin, asked);
     ResumeSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>
         schedules.handlers().resume(context, &origin, asked);
     RunSchedule(asked)    AnySubmitter Write Permission::SubmitSomewhere =>
-        schedules.handlers().run(context, (marks, paces), origin, asked);
+        schedules.handlers().run(context, (consistency, rate_limiter), origin, asked);
     BackfillSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>
-        schedules.handlers().backfill(context, marks, origin, asked);
+        schedules.handlers().backfill(context, consistency, origin, asked);
     DeleteSchedule(asked) Clients Write Permission::AnyRole => schedules::delete(context, &origin, asked);
 
     GetQueue(asked)       Clients Read Permission::AnyRole => queries::get_queue(context, &origin, &asked);
@@ -282,14 +282,14 @@ calls! {
 
     ListDefinitions(asked) Clients Read Permission::AnyRole => definitions::list(context.state(), &origin.caller, &asked);
     RegisterDefinition(asked) AnySubmitter Write Permission::SubmitSomewhere =>
-        definitions::register(context, marks, &origin, asked);
+        definitions::register(context, consistency, &origin, asked);
     // `definitions::check_owner` keeps out other owners who are not operators.
     DeregisterDefinition(asked) AnySubmitter Write Permission::SubmitSomewhere =>
         definitions::deregister(context, &origin, asked);
     ShareDefinition(asked) Operators Write Permission::all() => definitions::share(&origin, asked);
 
     GetCaller(_)          Clients Read Permission::Nothing => access::get_caller(context, &origin);
-    GetFolders(asked)     Submitters LeaderRead folders::need(asked) =>
+    GetFolders(asked)     Submitters LeaderRead folders::permission_for(asked) =>
         folders::get(context.state(), &context.settings().folders, &origin.caller.name, &asked);
     CreateToken(asked)    Admins Write Permission::Admin => access::create_token(&origin, asked);
     ListTokens(_)         Admins Read Permission::Admin =>
@@ -335,7 +335,7 @@ calls! {
 }
 
 /// The request itself, or the task's request that a worker has wrapped in it.
-fn asked(request: &Request) -> Option<&Request> {
+fn unwrapped(request: &Request) -> Option<&Request> {
     match request {
         Request::TaskCall(call) => call.request.as_ref()?.request.as_ref(),
         request => Some(request),
@@ -344,7 +344,7 @@ fn asked(request: &Request) -> Option<&Request> {
 
 /// The roles that may make this call. The front asks before it relays, and the leader asks again.
 pub fn allows(request: &Request) -> &'static [Role] {
-    let roles = asked(request).map_or(&[][..], |asked| row(asked).0.roles());
+    let roles = unwrapped(request).map_or(&[][..], |asked| row(asked).0.roles());
     match request {
         // A worker may forward only requests that are open to clients.
         Request::TaskCall(_) if roles.contains(&Role::Client) => &[Role::Worker],
@@ -356,7 +356,7 @@ pub fn allows(request: &Request) -> &'static [Role] {
 
 /// Whether any coordinator may answer.
 pub fn answered_anywhere(request: &Request) -> bool {
-    asked(request).is_some_and(|asked| row(asked).1 == Kind::Read)
+    unwrapped(request).is_some_and(|asked| row(asked).1 == Kind::Read)
 }
 
 fn not_here() -> Result<(), Refusal> {
@@ -371,7 +371,7 @@ fn not_here() -> Result<(), Refusal> {
 
 impl Parts<'_> {
     /// Takes up a call, once this coordinator leads.
-    pub(super) fn open(&mut self, call: CallId, mut caller: Caller, request: Request) {
+    pub(super) fn arrived_at_leader(&mut self, call: CallId, mut caller: Caller, request: Request) {
         if !self.context.state().has(Feature::AccessControl) {
             // An older member would halt at an entry that contains the caller's address.
             caller.address.clear();
@@ -379,7 +379,7 @@ impl Parts<'_> {
         if !self.is_allowed(call, &caller, &request) {
             return;
         }
-        let (origin, request) = match self.unfold(
+        let (origin, request) = match self.unwrap_task_call(
             CallOrigin {
                 call,
                 caller,
@@ -391,7 +391,7 @@ impl Parts<'_> {
             Err(refused) => return self.context.finish(call, Err(refused)),
         };
         if row(&request).1 == Kind::Write && !self.needs_read(&origin.caller, &request) {
-            self.take_up(origin, request);
+            self.run_handler(origin, request);
         } else {
             self.context.read(Reader::Query { origin, request });
         }
@@ -435,17 +435,17 @@ impl Parts<'_> {
     }
 
     /// Answers a read from the state as it is now.
-    pub(super) fn answer(&mut self, origin: CallOrigin, request: Request) {
+    pub(super) fn answer_read(&mut self, origin: CallOrigin, request: Request) {
         let call = origin.call;
         if !self.context.calls().contains(call) {
             return;
         }
         self.context.begin(Work::Call(call));
         // At a follower, a task's call arrives here still wrapped in its worker's call.
-        match self.unfold(origin, request) {
+        match self.unwrap_task_call(origin, request) {
             Ok((origin, request)) => {
                 let asked = if origin.caller.grant.is_some() {
-                    need_of(&request).jobs()
+                    permission_for(&request).jobs()
                 } else {
                     Vec::new()
                 };
@@ -454,7 +454,7 @@ impl Parts<'_> {
                     .history
                     .fetch_first(self.context, call, purpose, &asked);
                 if let Some(Purpose::Query(origin, request)) = purpose {
-                    self.take_up(origin, request);
+                    self.run_handler(origin, request);
                 }
             }
             Err(refused) => self.context.finish(call, Err(refused)),
@@ -462,7 +462,7 @@ impl Parts<'_> {
     }
 
     /// Unwraps a task's call into a call of the task's owner.
-    fn unfold(
+    fn unwrap_task_call(
         &mut self,
         origin: CallOrigin,
         request: Request,
@@ -480,16 +480,16 @@ impl Parts<'_> {
                     &origin.caller,
                     asked,
                 )?;
-                self.unfold(origin, Request::TaskCall(Box::new(call)))
+                self.unwrap_task_call(origin, Request::TaskCall(Box::new(call)))
             }
             request => Ok((origin, request)),
         }
     }
 
     /// Resumes a call whose history segments have been read.
-    pub(super) fn go_on(&mut self, call: CallId, purpose: Purpose) {
+    pub(super) fn resume(&mut self, call: CallId, purpose: Purpose) {
         match purpose {
-            Purpose::Query(origin, request) => self.answer(origin, request),
+            Purpose::Query(origin, request) => self.answer_read(origin, request),
             Purpose::Write(waiter, outcome) => self.answer_write(call, waiter, outcome),
             Purpose::Feed => self.logs.stir(call),
         }
@@ -510,7 +510,7 @@ impl Parts<'_> {
                 // The front then asks the leader, who alone can write to the log.
                 return Err(refusal::not_leader());
             }
-            let jobs = need_of(request).jobs();
+            let jobs = permission_for(request).jobs();
             audit::note_refusal(
                 self.context,
                 &origin.caller,
@@ -530,14 +530,14 @@ impl Parts<'_> {
         if task_calls::enters_own_job(self.context.state(), origin, request) {
             return Ok(());
         }
-        let need = need_of(request);
+        let permission = permission_for(request);
         let whose = |job: u64| {
             self.history
                 .state_for(self.context, origin.call, job)
                 .whose(job)
         };
-        Rights::of(self.context.state(), caller).check(&need, whose)?;
-        self.future_job(&need)
+        Rights::of(self.context.state(), caller).check(&permission, whose)?;
+        self.future_job(&permission)
             .map_or(Ok(()), |job| Err(refusal::job_not_found(job)))
     }
 
@@ -568,8 +568,8 @@ impl Parts<'_> {
 
     /// A job that is to be changed and has not been submitted. Its owner can't be checked, and a command for it could land
     /// right behind somebody else's submit.
-    fn future_job(&self, need: &Permission) -> Option<u64> {
-        let Permission::Jobs(Action::Stop | Action::Change, jobs) = need else {
+    fn future_job(&self, permission: &Permission) -> Option<u64> {
+        let Permission::Jobs(Action::Stop | Action::Change, jobs) = permission else {
             return None;
         };
         let state = self.context.state();
@@ -581,9 +581,12 @@ impl Parts<'_> {
     /// Whether it takes a confirmed read, perhaps of the history, to know if the caller may do this.
     fn needs_read(&self, caller: &Caller, request: &Request) -> bool {
         let is_gone = |job: &u64| self.context.state().gone(*job).is_some();
-        let is_elsewhere =
-            |need: Permission| need.jobs().iter().any(is_gone) || self.future_job(&need).is_some();
-        caller.grant.is_some() && caller.role() == Role::Client && is_elsewhere(need_of(request))
+        let is_elsewhere = |permission: Permission| {
+            permission.jobs().iter().any(is_gone) || self.future_job(&permission).is_some()
+        };
+        caller.grant.is_some()
+            && caller.role() == Role::Client
+            && is_elsewhere(permission_for(request))
     }
 
     /// Refuses a call that the caller's role may not make.

@@ -47,11 +47,11 @@ pub(crate) fn find(
 
 pub(crate) fn pin(
     context: &Context,
-    marks: &ConsistencyChecker,
+    consistency: &ConsistencyChecker,
     origin: &CallOrigin,
     asked: &PinArchiveRequest,
 ) -> Result<Command, Refusal> {
-    marks.check_new_work(context)?;
+    consistency.check_new_work(context)?;
     let key = checked_key(context, origin, &asked.hash, asked.size)?;
     Ok(Command::PutBlob(PutBlob {
         data: pin_of(&key),

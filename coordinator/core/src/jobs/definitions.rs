@@ -19,11 +19,11 @@ use crate::{
 
 pub(crate) fn register(
     context: &Context,
-    marks: &ConsistencyChecker,
+    consistency: &ConsistencyChecker,
     origin: &CallOrigin,
     mut asked: v1::RegisterDefinitionRequest,
 ) -> Result<Command, Refusal> {
-    marks.check_new_work(context)?;
+    consistency.check_new_work(context)?;
     let request = stamp(origin, &mut asked, |asked| &mut asked.request_id);
     Ok(Command::RegisterDefinition(RegisterDefinition {
         request,

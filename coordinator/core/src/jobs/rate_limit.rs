@@ -35,7 +35,7 @@ impl SubmitRateLimiter {
     ) -> Result<(), Refusal> {
         queues.into_iter().try_for_each(|queue| {
             let most = context.state().max_submits(queue, owner);
-            if most == 0 || self.has_capacity(queue, owner, u64::from(most), context.now_ms()) {
+            if most == 0 || self.try_take(queue, owner, u64::from(most), context.now_ms()) {
                 return Ok(());
             }
             let message =
@@ -50,7 +50,7 @@ impl SubmitRateLimiter {
         })
     }
 
-    fn has_capacity(&mut self, queue: &str, owner: &str, most: u64, now_ms: u64) -> bool {
+    fn try_take(&mut self, queue: &str, owner: &str, most: u64, now_ms: u64) -> bool {
         if self.0.len() >= PRUNE_THRESHOLD {
             self.0
                 .retain(|_, pace| now_ms.saturating_sub(pace.at_ms) < 1_000);
@@ -64,9 +64,9 @@ impl SubmitRateLimiter {
         let grown = now_ms.saturating_sub(pace.at_ms).saturating_mul(most);
         pace.left = pace.left.saturating_add(grown).min(most * SUBMIT_COST);
         pace.at_ms = now_ms;
-        let has_capacity = pace.left >= SUBMIT_COST;
-        pace.left -= if has_capacity { SUBMIT_COST } else { 0 };
-        has_capacity
+        let try_take = pace.left >= SUBMIT_COST;
+        pace.left -= if try_take { SUBMIT_COST } else { 0 };
+        try_take
     }
 }
 
@@ -76,10 +76,10 @@ mod tests {
 
     #[test]
     fn so_many_at_once_and_then_at_that_pace() {
-        let mut paces = SubmitRateLimiter::default();
+        let mut rate_limiter = SubmitRateLimiter::default();
         let mut taken = |owner: &str, now_ms: u64| {
             (0..10)
-                .filter(|_| paces.has_capacity("q", owner, 4, now_ms))
+                .filter(|_| rate_limiter.try_take("q", owner, 4, now_ms))
                 .count()
         };
         assert_eq!((taken("ann", 0), taken("bob", 0)), (4, 4));
@@ -92,10 +92,10 @@ mod tests {
 
     #[test]
     fn who_has_not_submitted_for_a_second_is_forgotten() {
-        let mut paces = SubmitRateLimiter::default();
+        let mut rate_limiter = SubmitRateLimiter::default();
         (0..PRUNE_THRESHOLD)
-            .for_each(|one| assert!(paces.has_capacity("q", &one.to_string(), 1, 0)));
-        assert!(paces.has_capacity("q", "ann", 1, 1_000));
-        assert!(paces.0.len() == 1);
+            .for_each(|one| assert!(rate_limiter.try_take("q", &one.to_string(), 1, 0)));
+        assert!(rate_limiter.try_take("q", "ann", 1, 1_000));
+        assert!(rate_limiter.0.len() == 1);
     }
 }

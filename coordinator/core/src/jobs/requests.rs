@@ -36,11 +36,11 @@ pub(crate) fn alone(request: v1::SubmitJobRequest) -> Result<v1::SubmitJobsReque
 
 pub(crate) fn submit(
     context: &mut Context,
-    (marks, paces): (&ConsistencyChecker, &mut SubmitRateLimiter),
+    (consistency, rate_limiter): (&ConsistencyChecker, &mut SubmitRateLimiter),
     origin: &CallOrigin,
     request: v1::SubmitJobsRequest,
 ) -> Result<Command, Refusal> {
-    let mut command = submission(context, (marks, paces), origin, request)?;
+    let mut command = submission(context, (consistency, rate_limiter), origin, request)?;
     store_parts(context, &origin.caller.name, &mut command)?;
     Ok(Command::SubmitJobs(command))
 }
@@ -89,7 +89,7 @@ fn store_parts(context: &mut Context, owner: &str, submit: &mut SubmitJobs) -> R
 
 fn submission(
     context: &Context,
-    (marks, paces): (&ConsistencyChecker, &mut SubmitRateLimiter),
+    (consistency, rate_limiter): (&ConsistencyChecker, &mut SubmitRateLimiter),
     origin: &CallOrigin,
     mut request: v1::SubmitJobsRequest,
 ) -> Result<SubmitJobs, Refusal> {
@@ -150,8 +150,8 @@ fn submission(
         unreachable!("it was made above")
     };
     if !is_repeat {
-        marks.check_new_work(context)?;
-        paces.take(
+        consistency.check_new_work(context)?;
+        rate_limiter.take(
             context,
             &origin.caller.name,
             command.jobs.iter().map(|job| &*job.queue).collect(),
@@ -206,11 +206,11 @@ fn put_blob(state: &State, owner: &str, data: Bytes) -> Command {
 
 pub(crate) fn upload_blob(
     context: &Context,
-    marks: &ConsistencyChecker,
+    consistency: &ConsistencyChecker,
     origin: &CallOrigin,
     request: v1::UploadBlobRequest,
 ) -> Result<Command, Refusal> {
-    marks.check_new_work(context)?;
+    consistency.check_new_work(context)?;
     if request.data.is_empty() || request.data.len() > limits::BLOB_BYTES {
         let message = format!("{} bytes, 1 to {}", request.data.len(), limits::BLOB_BYTES);
         return Err(invalid("data", message, "split it into several blobs"));

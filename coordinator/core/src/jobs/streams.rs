@@ -68,8 +68,8 @@ impl Streams {
     pub(crate) fn message(
         &mut self,
         context: &mut Context,
-        marks: &ConsistencyChecker,
-        paces: &mut SubmitRateLimiter,
+        consistency: &ConsistencyChecker,
+        rate_limiter: &mut SubmitRateLimiter,
         call: CallId,
         message: StreamJobsRequest,
     ) {
@@ -138,7 +138,7 @@ impl Streams {
             from: origin.caller.address.clone(),
         };
         if !message.specs.is_empty()
-            && let Err(refused) = marks.check_new_work(context)
+            && let Err(refused) = consistency.check_new_work(context)
         {
             return context.finish(call, Err(refused));
         }
@@ -156,7 +156,7 @@ impl Streams {
         for spec in message.specs {
             let mut item = item(context, spec, origin, &mut effort);
             if let Some(stream_jobs::item::Item::Job(job)) = &item.item {
-                let take = || paces.take(context, &origin.caller.name, [&*job.queue].into());
+                let take = || rate_limiter.take(context, &origin.caller.name, [&*job.queue].into());
                 if let Err(why) = counted.entry(job.queue.clone()).or_insert_with(take) {
                     item = refused(why.clone());
                 }

@@ -76,9 +76,9 @@ impl WatchScope {
     pub fn includes(&self, job: u64, state: &State) -> bool {
         match self {
             Self::Jobs(jobs) => jobs.contains(&job),
-            Self::Labels(wanted, sight) => {
+            Self::Labels(scope, sight) => {
                 let has = |labels: &BTreeMap<String, String>| {
-                    wanted
+                    scope
                         .iter()
                         .all(|(name, value)| labels.get(name) == Some(value))
                 };
@@ -95,63 +95,63 @@ impl WatchScope {
 
 #[derive(Debug)]
 pub(super) struct Watcher {
-    wanted: WatchScope,
+    scope: WatchScope,
     tasks: bool,
     /// The name of the watch's caller.
     caller: Arc<str>,
-    untaken: UnreadMessages,
+    unread: UnreadMessages,
     changed_jobs: BTreeSet<u64>,
     changed_tasks: BTreeMap<u64, Vec<OrdinalRange>>,
     /// The number of jobs in `changed_jobs` plus ranges in `changed_tasks`.
-    notes: usize,
+    pending_changes: usize,
     /// The longest time that changes other than ends may be delayed for batching.
     patience_ms: u64,
     /// The local time at which the pending changes must be sent.
     due_ms: Option<u64>,
     /// Changes were lost, so the next message is a reset.
-    anew: bool,
+    needs_reset: bool,
 }
 
 impl Watcher {
-    pub fn new(wanted: WatchScope, caller: Arc<str>, tasks: bool, patience_ms: u64) -> Self {
+    pub fn new(scope: WatchScope, caller: Arc<str>, tasks: bool, patience_ms: u64) -> Self {
         Self {
-            wanted,
+            scope,
             tasks,
             caller,
-            untaken: UnreadMessages::default(),
+            unread: UnreadMessages::default(),
             changed_jobs: BTreeSet::new(),
             changed_tasks: BTreeMap::new(),
-            notes: 0,
+            pending_changes: 0,
             patience_ms,
             due_ms: None,
-            anew: false,
+            needs_reset: false,
         }
     }
 
-    pub fn wanted(&self) -> &WatchScope {
-        &self.wanted
+    pub fn scope(&self) -> &WatchScope {
+        &self.scope
     }
 
     pub fn caller(&self) -> &Arc<str> {
         &self.caller
     }
 
-    pub fn notes(&self) -> usize {
-        self.notes
+    pub fn pending_changes(&self) -> usize {
+        self.pending_changes
     }
 
     pub fn taken(&mut self, count: u32, now_ms: u64) {
-        self.untaken.taken(count, now_ms);
+        self.unread.taken(count, now_ms);
     }
 
     pub fn note(&mut self, change: Change, state: &State, now_ms: u64) {
         match change {
-            Change::Job(job) => self.notes += usize::from(self.changed_jobs.insert(job)),
+            Change::Job(job) => self.pending_changes += usize::from(self.changed_jobs.insert(job)),
             Change::Tasks(job, range) if self.tasks => {
                 let ranges = self.changed_tasks.entry(job).or_default();
                 let before = ranges.len();
                 add_range(ranges, range);
-                self.notes = self.notes + ranges.len() - before;
+                self.pending_changes = self.pending_changes + ranges.len() - before;
             }
             Change::Tasks(..) => return,
         }
@@ -169,30 +169,31 @@ impl Watcher {
     }
 
     /// Recounts the pending changes after some were sent.
-    fn count_notes(&mut self) {
-        self.notes =
+    fn count_pending_changes(&mut self) {
+        self.pending_changes =
             self.changed_jobs.len() + self.changed_tasks.values().map(Vec::len).sum::<usize>();
     }
 
     /// Drops the pending changes and schedules a reset.
-    pub fn forget(&mut self, now_ms: u64) {
-        (self.changed_jobs, self.changed_tasks, self.notes) = (BTreeSet::new(), BTreeMap::new(), 0);
+    pub fn drop_changes(&mut self, now_ms: u64) {
+        (self.changed_jobs, self.changed_tasks, self.pending_changes) =
+            (BTreeSet::new(), BTreeMap::new(), 0);
         self.schedule_reset(now_ms);
     }
 
     /// Schedules a reset, which tells the caller to read the current state again.
     pub fn schedule_reset(&mut self, now_ms: u64) {
-        (self.anew, self.due_ms) = (true, Some(now_ms));
+        (self.needs_reset, self.due_ms) = (true, Some(now_ms));
     }
 
     /// Whether a message is due, and the caller has room for it.
     pub fn is_due(&self, now_ms: u64) -> bool {
-        self.due_ms.is_some_and(|due| due <= now_ms) && self.untaken.has_space()
+        self.due_ms.is_some_and(|due| due <= now_ms) && self.unread.has_space()
     }
 
     /// Whether changes are pending, and the caller has read nothing for too long.
-    pub fn is_forgotten(&self, now_ms: u64) -> bool {
-        self.due_ms.is_some() && self.untaken.is_forgotten(now_ms)
+    pub fn is_abandoned(&self, now_ms: u64) -> bool {
+        self.due_ms.is_some() && self.unread.is_forgotten(now_ms)
     }
 
     /// Sends the next message, which shows the state at `index`, or ends a watch that can't go on.
@@ -200,12 +201,12 @@ impl Watcher {
         &mut self,
         context: &mut Context,
         history: &mut History,
-        held: &AnswerCache,
+        answers: &AnswerCache,
         call: CallId,
         index: u64,
     ) {
         let now_ms = context.now_ms();
-        if self.is_forgotten(now_ms) {
+        if self.is_abandoned(now_ms) {
             context.finish(call, Err(refusal::not_read()));
             return;
         }
@@ -219,9 +220,9 @@ impl Watcher {
             .iter()
             .any(|job| context.state().was_removed(*job))
         {
-            self.forget(now_ms);
+            self.drop_changes(now_ms);
         }
-        if std::mem::take(&mut self.anew) {
+        if std::mem::take(&mut self.needs_reset) {
             self.send_reset(context, history, call, index);
         }
         if !self.has_news() {
@@ -258,9 +259,9 @@ impl Watcher {
                 ordinals.filter_map(|ordinal| Some((ordinal, state.task(job, ordinal, false)?))),
             );
         }
-        held.tell(&mut tasks, limits::MAX_WATCH_ANSWERS_BYTES);
+        answers.tell(&mut tasks, limits::MAX_WATCH_ANSWERS_BYTES);
         let tasks: Vec<v1::Task> = tasks.into_iter().map(|(_, task)| task).collect();
-        let answers = tasks
+        let answer_bytes = tasks
             .iter()
             .filter_map(|task| task.answer.as_ref())
             .map(Bytes::len)
@@ -275,7 +276,7 @@ impl Watcher {
             let state = history.state_for(context, call, job);
             jobs.extend(state.job(job).inspect(|job| job_bytes += job.encoded_len()));
         }
-        self.count_notes();
+        self.count_pending_changes();
         // A partial message gets no token: resuming from it would skip the unsent changes.
         let whole = !self.has_news();
         if whole {
@@ -283,8 +284,8 @@ impl Watcher {
             // Jobs in the history don't change any more: those fetched for this watch are shown, and not needed again.
             history.remove(call);
         }
-        self.untaken
-            .sent(answers + job_bytes + TASK_BYTES * tasks.len(), now_ms);
+        self.unread
+            .sent(answer_bytes + job_bytes + TASK_BYTES * tasks.len(), now_ms);
         let resume_token = if whole {
             resume_token(context, index)
         } else {
@@ -302,10 +303,14 @@ impl Watcher {
 
     /// A job, watched by number, that was removed before its end was told: the caller would wait for that for ever.
     fn removed_untold(&self, state: &State) -> Option<u64> {
-        let WatchScope::Jobs(all) = &self.wanted else {
+        let WatchScope::Jobs(all) = &self.scope else {
             return None;
         };
-        let untold = if self.anew { all } else { &self.changed_jobs };
+        let untold = if self.needs_reset {
+            all
+        } else {
+            &self.changed_jobs
+        };
         untold.iter().copied().find(|job| state.was_removed(*job))
     }
 
@@ -317,7 +322,7 @@ impl Watcher {
         call: CallId,
         index: u64,
     ) {
-        let jobs: Vec<v1::Job> = match &self.wanted {
+        let jobs: Vec<v1::Job> = match &self.scope {
             WatchScope::Jobs(jobs) => jobs
                 .iter()
                 .filter_map(|job| history.state_for(context, call, *job).job(*job))
@@ -325,7 +330,7 @@ impl Watcher {
             WatchScope::Labels(..) => Vec::new(),
         };
         let resume_token = resume_token(context, index);
-        self.untaken.sent(
+        self.unread.sent(
             jobs.iter().map(|job| job.encoded_len()).sum(),
             context.now_ms(),
         );

@@ -186,8 +186,8 @@ pub(crate) struct InstructionBatch {
 }
 
 /// The instructions that an entry causes, by session.
-pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, InstructionBatch> {
-    let mut sheets: BTreeMap<u64, InstructionBatch> = BTreeMap::new();
+pub(crate) fn batches(state: &State, events: &[Event]) -> BTreeMap<u64, InstructionBatch> {
+    let mut batches: BTreeMap<u64, InstructionBatch> = BTreeMap::new();
     for event in events {
         match event {
             Event::Granted {
@@ -196,7 +196,7 @@ pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, Instructi
                 ahead,
                 resources,
             } => {
-                sheets
+                batches
                     .entry(*session)
                     .or_default()
                     .grants
@@ -204,7 +204,7 @@ pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, Instructi
             }
             Event::TimeLimitChanged { job, time_limit_ms } => {
                 for session in state.sessions_of(*job) {
-                    sheets
+                    batches
                         .entry(session)
                         .or_default()
                         .time_limits
@@ -212,14 +212,14 @@ pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, Instructi
                 }
             }
             Event::NodeStarts { session, key } => {
-                sheets.entry(*session).or_default().starts.push(*key)
+                batches.entry(*session).or_default().starts.push(*key)
             }
             Event::KillAsked {
                 session,
                 key,
                 cause,
             } => {
-                sheets
+                batches
                     .entry(*session)
                     .or_default()
                     .kills
@@ -227,28 +227,28 @@ pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, Instructi
             }
             Event::PublicationAssigned { session, key } => {
                 let manifest = state.publication(*session, key);
-                let sheet = sheets.entry(*session).or_default();
-                sheet
+                let batch = batches.entry(*session).or_default();
+                batch
                     .publications
                     .extend(manifest.map(|manifest| (*key, manifest)));
             }
             _ => {}
         }
     }
-    sheets
+    batches
 }
 
 impl InstructionBatch {
     /// All outstanding instructions for a resumed session, except those that its worker says it has.
-    pub(crate) fn for_resumed_session(state: &State, back: &Resume) -> Self {
-        let mut sheet = Self::default();
+    pub(crate) fn for_resumed_session(state: &State, resume: &Resume) -> Self {
+        let mut batch = Self::default();
         let place = |key: &AttemptKey| (key.job_id, key.ordinal, key.attempt);
-        let [held, publishing] = [&back.held, &back.publishing]
+        let [held, publishing] = [&resume.held, &resume.publishing]
             .map(|keys| keys.iter().map(place).collect::<BTreeSet<_>>());
         let mut with_former_limit = BTreeSet::new();
-        for instruction in state.instructions_of(back.session) {
+        for instruction in state.instructions_of(resume.session) {
             if let Instruction::Grant { key, .. } = &instruction {
-                sheet.starts.push(*key);
+                batch.starts.push(*key);
                 if state.revision_of(key).map(|(_, limit_ms)| limit_ms)
                     != state.time_limit_ms(key.job_id)
                 {
@@ -262,40 +262,40 @@ impl InstructionBatch {
                     resources,
                     ..
                 } if !held.contains(&place(&key)) => {
-                    sheet.grants.push((key, ahead, resources));
+                    batch.grants.push((key, ahead, resources));
                 }
                 // The time limit may have been changed while the worker was away.
                 Instruction::Grant { key, .. } => {
                     let time_limit_ms = state.time_limit_ms(key.job_id);
-                    sheet
+                    batch
                         .time_limits
                         .insert(key.job_id, time_limit_ms.unwrap_or_default());
                 }
-                Instruction::Kill { key, cause, .. } => sheet.kills.push((key, cause)),
+                Instruction::Kill { key, cause, .. } => batch.kills.push((key, cause)),
                 Instruction::Publish { key, manifest, .. }
                     if !publishing.contains(&place(&key)) =>
                 {
-                    sheet.publications.push((key, manifest));
+                    batch.publications.push((key, manifest));
                 }
                 Instruction::Publish { .. } => {}
             }
         }
         // A worker applies a limit to all attempts of the job, but that of a retry is only for later ones.
-        sheet
+        batch
             .time_limits
             .retain(|job, _| !with_former_limit.contains(job));
-        sheet
+        batch
     }
 }
 
 impl Specs {
-    /// Sends a sheet to a session. `call` is the session's stream, and `sent` the specs already sent on it.
+    /// Sends a batch to a session. `call` is the session's stream, and `sent` the specs already sent on it.
     pub(crate) fn instruct(
         &mut self,
         context: &mut Context,
         (call, sent): (CallId, &mut SentSpecs),
         index: u64,
-        sheet: &InstructionBatch,
+        batch: &InstructionBatch,
     ) {
         let mut instructions = Instructions {
             index,
@@ -304,7 +304,7 @@ impl Specs {
         let mut full = Vec::new();
         let mut bytes = 0;
         let mut revisions = BTreeMap::new();
-        for (key, ahead, resources) in &sheet.grants {
+        for (key, ahead, resources) in &batch.grants {
             let Some((revision, time_limit_ms)) = context.state().revision_of(key) else {
                 continue;
             };
@@ -367,14 +367,14 @@ impl Specs {
         };
         instructions
             .time_limits
-            .extend(sheet.time_limits.iter().map(limit));
-        for (job, limit) in &sheet.time_limits {
+            .extend(batch.time_limits.iter().map(limit));
+        for (job, limit) in &batch.time_limits {
             // The worker changes its cached spec too, so a later return to the former limit must be sent again.
             sent.sent
                 .entry(*job)
                 .and_modify(|(.., known)| *known = *limit);
         }
-        for start in sheet
+        for start in batch
             .starts
             .iter()
             .filter_map(|key| context.state().start_of_node(key))
@@ -392,7 +392,7 @@ impl Specs {
             bytes += start.encoded_len();
             instructions.starts.push(start);
         }
-        for (key, cause) in &sheet.kills {
+        for (key, cause) in &batch.kills {
             let max_grace_ms = context.state().max_grace_ms(key);
             instructions.kills.push(Kill {
                 attempt: Some(*key),
@@ -400,7 +400,7 @@ impl Specs {
                 max_grace_ms,
             });
         }
-        for (key, manifest) in &sheet.publications {
+        for (key, manifest) in &batch.publications {
             let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else {
                 continue;
             };

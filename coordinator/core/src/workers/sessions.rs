@@ -20,7 +20,8 @@ use proto::{
     legacy::WorkerRelease,
     v1::{
         self, Acknowledged, AttemptKey, Renewed, SessionEnded, SessionOpened, acknowledged,
-        coordinator_message::Message, report_item, worker_message::Message as Said,
+        coordinator_message::Message as ToWorker, report_item,
+        worker_message::Message as FromWorker,
     },
 };
 use scheduler::{Feature, Outcome, Rejection, SessionView, State, Verdict};
@@ -55,14 +56,14 @@ const FOREIGN_REASON: &str =
 /// The leader's unreplicated state of all sessions, which is dropped when leadership ends.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    standings: BTreeMap<u64, Liveness>,
+    liveness: BTreeMap<u64, Liveness>,
     /// Streams of workers, attached to a session or about to be.
     streams: BTreeMap<CallId, Stream>,
     /// The expiry of the certificate of each stream's worker, for display.
     certificates: BTreeMap<CallId, CertificateDetails>,
     renewals: Vec<(CallId, u64, u64)>,
     last_round_ms: u64,
-    last_tended_ms: u64,
+    last_check_ms: u64,
     /// The sessions that are connected and renewed within two periods in this term: no others get grants.
     heard: BTreeSet<u64>,
     /// A session came to `heard` since the last plan: there may be something to grant.
@@ -173,15 +174,15 @@ impl Sessions {
     pub(crate) fn of_new_leader(state: &State, now_ms: u64, settings: &Settings) -> Self {
         let expires_ms = now_ms + settings.failover_expiry_ms;
         let silent_ms = now_ms + settings.silent_after_ms;
-        let standing = |session: &SessionView| {
+        let liveness = |session: &SessionView| {
             Liveness::new(expires_ms, silent_ms, Notes::noted(session, now_ms))
         };
-        let standings = state
+        let liveness = state
             .sessions()
-            .map(|session| (session.id, standing(&session)))
+            .map(|session| (session.id, liveness(&session)))
             .collect();
         Self {
-            standings,
+            liveness,
             ..Self::default()
         }
     }
@@ -189,8 +190,8 @@ impl Sessions {
     /// The slow stagings that workers have reported for a job, each with its session.
     pub(crate) fn staging_of(&self, job: u64) -> impl Iterator<Item = (u64, &v1::Staging)> {
         let of_job = move |one: &&v1::Staging| one.attempt.is_some_and(|key| key.job_id == job);
-        self.standings.iter().flat_map(move |(session, standing)| {
-            standing
+        self.liveness.iter().flat_map(move |(session, liveness)| {
+            liveness
                 .staging
                 .iter()
                 .filter(of_job)
@@ -200,15 +201,15 @@ impl Sessions {
 
     /// The usage that workers have reported, each with its session.
     pub(crate) fn usage(&self) -> impl Iterator<Item = (u64, &v1::AttemptUsage)> {
-        self.standings
+        self.liveness
             .iter()
-            .flat_map(|(session, standing)| standing.usage.iter().map(|one| (*session, one)))
+            .flat_map(|(session, liveness)| liveness.usage.iter().map(|one| (*session, one)))
     }
 
     pub(crate) fn attached(&self) -> usize {
-        self.standings
+        self.liveness
             .values()
-            .filter(|standing| standing.attached.is_some())
+            .filter(|liveness| liveness.attached.is_some())
             .count()
     }
 
@@ -236,30 +237,30 @@ impl Sessions {
     fn forget_unheard(&mut self, now_ms: u64, settings: &Settings) {
         let since_ms =
             now_ms.saturating_sub(2 * settings.renew_interval_ms + limits::RENEWAL_ROUND_MS);
-        let standings = &self.standings;
+        let liveness = &self.liveness;
         self.heard.retain(|session| {
-            standings
+            liveness
                 .get(session)
-                .and_then(|standing| standing.renewed_ms)
+                .and_then(|liveness| liveness.renewed_ms)
                 .is_some_and(|renewed| renewed >= since_ms)
         });
     }
 
     /// An entry began a session.
     pub(crate) fn began(&mut self, session: u64, now_ms: u64) {
-        self.standings
+        self.liveness
             .insert(session, Liveness::new(now_ms, now_ms, Notes::default()));
     }
 
     /// The stream of a session, and the specs already sent on it.
     pub(crate) fn attachment(&mut self, session: u64) -> Option<(CallId, &mut SentSpecs)> {
-        let attached = self.standings.get_mut(&session)?.attached.as_mut()?;
+        let attached = self.liveness.get_mut(&session)?.attached.as_mut()?;
         Some((attached.call, &mut attached.sent))
     }
 
     /// The stream of a session, if it is connected.
     pub(crate) fn stream_of(&self, session: u64) -> Option<CallId> {
-        self.standings
+        self.liveness
             .get(&session)?
             .attached
             .as_ref()
@@ -284,7 +285,7 @@ impl Sessions {
 
     /// The program that a connected worker runs.
     pub(crate) fn build(&self, session: u64) -> Option<&Build> {
-        self.standings
+        self.liveness
             .get(&session)?
             .attached
             .as_ref()
@@ -294,8 +295,8 @@ impl Sessions {
     pub(crate) fn detach(&mut self, call: CallId) {
         self.certificates.remove(&call);
         if let Some(Stream::Attached { session }) = self.streams.remove(&call)
-            && let Some(standing) = self.standings.get_mut(&session)
-            && standing
+            && let Some(liveness) = self.liveness.get_mut(&session)
+            && liveness
                 .attached
                 .take_if(|attached| attached.call == call)
                 .is_some()
@@ -305,15 +306,15 @@ impl Sessions {
     }
 
     fn renewed(&mut self, session: u64, now_ms: u64, settings: &Settings) {
-        let Some(standing) = self.standings.get_mut(&session) else {
+        let Some(liveness) = self.liveness.get_mut(&session) else {
             return;
         };
-        standing.renewed_ms = Some(now_ms);
-        standing.expires_ms = now_ms + settings.session_expiry_ms;
-        standing.silent_ms = now_ms + settings.silent_after_ms;
-        standing.noting = false;
-        let fit = !standing.notes.full_disk();
-        self.newly_heard |= standing.attached.is_some() && fit && self.heard.insert(session);
+        liveness.renewed_ms = Some(now_ms);
+        liveness.expires_ms = now_ms + settings.session_expiry_ms;
+        liveness.silent_ms = now_ms + settings.silent_after_ms;
+        liveness.noting = false;
+        let fit = !liveness.notes.full_disk();
+        self.newly_heard |= liveness.attached.is_some() && fit && self.heard.insert(session);
     }
 
     /// A worker's stream has begun; its first message says what it wants.
@@ -337,12 +338,17 @@ impl Sessions {
     }
 
     /// A worker's stream has sent a message that isn't for another part of the core.
-    pub(crate) fn message(&mut self, context: &mut Context, call: CallId, message: Option<Said>) {
+    pub(crate) fn message(
+        &mut self,
+        context: &mut Context,
+        call: CallId,
+        message: Option<FromWorker>,
+    ) {
         let Some(stream) = self.streams.get(&call) else {
             return;
         };
         match (stream, message) {
-            (Stream::New { worker, grant }, Some(Said::Open(mut open))) => {
+            (Stream::New { worker, grant }, Some(FromWorker::Open(mut open))) => {
                 let worker = worker.clone();
                 let grant = grant.clone();
                 if context.settings().folders.limit() && !open.knows_folders {
@@ -355,17 +361,17 @@ impl Sessions {
                 }
                 self.open_stream(context, call, worker, grant, open);
             }
-            (Stream::Attached { session }, Some(Said::Renew(renew))) => {
+            (Stream::Attached { session }, Some(FromWorker::Renew(renew))) => {
                 let session = *session;
                 self.renewals.push((call, session, renew.nonce));
-                if let Some(standing) = self.standings.get_mut(&session) {
-                    standing.notes.says_of_its_disks(renew.full_disk);
+                if let Some(liveness) = self.liveness.get_mut(&session) {
+                    liveness.notes.says_of_its_disks(renew.full_disk);
                     // A worker with a full disk gets no more grants, even under a rules version without such notes.
-                    if standing.notes.full_disk() {
+                    if liveness.notes.full_disk() {
                         self.heard.remove(&session);
                     }
-                    standing.staging = staging::heard(renew.staging);
-                    standing.usage = renew
+                    liveness.staging = staging::heard(renew.staging);
+                    liveness.usage = renew
                         .usage
                         .iter()
                         .take(proto::limits::USAGE_REPORTS)
@@ -374,7 +380,7 @@ impl Sessions {
                     self.caches.set(session, &renew.cached_inputs);
                 }
             }
-            (Stream::Attached { session }, Some(Said::Report(mut report))) => {
+            (Stream::Attached { session }, Some(FromWorker::Report(mut report))) => {
                 let answers = answers::take(&mut report);
                 check_proofs(&mut report, context.state().rules_version());
                 reuse::fit_report(context.state(), *session, &mut report);
@@ -387,7 +393,7 @@ impl Sessions {
                     Waiter::Report { call, answers },
                 );
             }
-            (&Stream::Attached { session }, Some(Said::SpotNotice(_))) => {
+            (&Stream::Attached { session }, Some(FromWorker::SpotNotice(_))) => {
                 self.reclaimed(context, session)
             }
             // Messages before the session is attached are an older connection's, and void. Log data, wants for input
@@ -395,7 +401,7 @@ impl Sessions {
             (Stream::Opening { .. }, _)
             | (
                 Stream::Attached { .. },
-                Some(Said::LogData(_) | Said::WantInput(_) | Said::Exec(_)),
+                Some(FromWorker::LogData(_) | FromWorker::WantInput(_) | FromWorker::Exec(_)),
             ) => {}
             (Stream::New { .. }, _) => {
                 let message = "the first message of a worker's stream must be `open`";
@@ -404,7 +410,7 @@ impl Sessions {
                     Err(invalid("message", message, "send OpenSession first")),
                 );
             }
-            (Stream::Attached { .. }, Some(Said::Open(_)) | None) => {
+            (Stream::Attached { .. }, Some(FromWorker::Open(_)) | None) => {
                 let message = "this stream is open already";
                 context.finish(
                     call,
@@ -453,8 +459,8 @@ impl Sessions {
                 let holder = context
                     .state()
                     .session_of(&worker)
-                    .and_then(|(session, _)| self.standings.get_mut(&session));
-                let known = holder.map(|standing| (&mut standing.notes, standing.silent_ms));
+                    .and_then(|(session, _)| self.liveness.get_mut(&session));
+                let known = holder.map(|liveness| (&mut liveness.notes, liveness.silent_ms));
                 if let Some(taken) = machines::name_is_taken(context, &command, known) {
                     return machines::ask_to_wait(context, call, taken);
                 }
@@ -536,9 +542,9 @@ impl Sessions {
         let lives = context.state().session(resume.session).is_some()
             && !is_foreign(context.state(), resume.session, worker, grant.as_deref());
         let newest = self
-            .standings
+            .liveness
             .get(&resume.session)
-            .and_then(|standing| standing.attached.as_ref())
+            .and_then(|liveness| liveness.attached.as_ref())
             .is_none_or(|attached| attached.connection < resume.connection);
         if !lives {
             self.end_stream(context, call, "the session is over");
@@ -571,9 +577,9 @@ impl Sessions {
         if !context.calls().contains(call) {
             return;
         }
-        let (Some(view), Some(standing)) = (
+        let (Some(view), Some(liveness)) = (
             context.state().session(session),
-            self.standings.get_mut(&session),
+            self.liveness.get_mut(&session),
         ) else {
             return self.end_stream(context, call, "the session is over");
         };
@@ -598,9 +604,9 @@ impl Sessions {
         }) = self.streams.insert(call, Stream::Attached { session })
         {
             (release, build) = (WorkerRelease::of(&own.version, machine.is_some()), own);
-            standing.notes.attached(machine);
+            liveness.notes.attached(machine);
         }
-        let older = standing.attached.replace(Attached {
+        let older = liveness.attached.replace(Attached {
             call,
             connection,
             sent: SentSpecs::new(release),
@@ -611,7 +617,7 @@ impl Sessions {
             self.end_stream_as_old(context, older.call);
         }
         self.newly_heard = true;
-        context.send_worker(call, Message::Opened(opened));
+        context.send_worker(call, ToWorker::Opened(opened));
     }
 
     fn end_stream_as_old(&mut self, context: &mut Context, call: CallId) {
@@ -627,7 +633,7 @@ impl Sessions {
     fn end_stream(&mut self, context: &mut Context, call: CallId, reason: &str) {
         context.send_worker(
             call,
-            Message::Ended(SessionEnded {
+            ToWorker::Ended(SessionEnded {
                 reason: reason.to_owned(),
                 wait_ms: 0,
             }),
@@ -637,10 +643,10 @@ impl Sessions {
 
     /// An entry ended a session.
     pub(crate) fn ended(&mut self, context: &mut Context, session: u64, reason: &str) {
-        let standing = self.standings.remove(&session);
+        let liveness = self.liveness.remove(&session);
         self.caches.set(session, &[]);
         self.heard.remove(&session);
-        if let Some(attached) = standing.and_then(|standing| standing.attached) {
+        if let Some(attached) = liveness.and_then(|liveness| liveness.attached) {
             self.end_stream(context, attached.call, reason);
         }
     }
@@ -659,9 +665,9 @@ impl Sessions {
             return self.end_stream(context, call, "the session is over");
         };
         if self
-            .standings
+            .liveness
             .get(&session)
-            .is_none_or(|standing| standing.expiring)
+            .is_none_or(|liveness| liveness.expiring)
         {
             return;
         }
@@ -698,7 +704,7 @@ impl Sessions {
 
     fn renew(&mut self, context: &mut Context, call: CallId, session: u64, nonce: u64) {
         self.renewed(session, context.now_ms(), context.settings());
-        context.send_worker(call, Message::Renewed(Renewed { nonce }));
+        context.send_worker(call, ToWorker::Renewed(Renewed { nonce }));
     }
 
     /// Proposes the due notes of silence and ends of sessions, and adds renewals to the next read round.
@@ -706,15 +712,15 @@ impl Sessions {
         let now_ms = context.now_ms();
         let log_ms = context.log_ms();
         self.begin_renewal_round(context);
-        let checks = (CHECKED_SESSIONS / self.standings.len().max(1) as u64)
+        let checks = (CHECKED_SESSIONS / self.liveness.len().max(1) as u64)
             .clamp(*CHECKS.start(), *CHECKS.end());
         if now_ms
-            < self.last_tended_ms
+            < self.last_check_ms
                 + limits::RENEWAL_ROUND_MS.max(context.settings().renew_interval_ms / checks)
         {
             return;
         }
-        self.last_tended_ms = now_ms;
+        self.last_check_ms = now_ms;
         self.forget_unheard(now_ms, context.settings());
         // A session noted as silent has had no renewal since, so its timeout keeps running across leader changes.
         let grace_ms = context
@@ -722,17 +728,17 @@ impl Sessions {
             .session_expiry_ms
             .saturating_sub(context.settings().silent_after_ms);
         let notes = context.state().has(Feature::MachineSessions);
-        for (session, standing) in &mut self.standings {
+        for (session, liveness) in &mut self.liveness {
             let Some(view) = context
                 .state()
                 .session(*session)
-                .filter(|_| !standing.expiring)
+                .filter(|_| !liveness.expiring)
             else {
                 continue;
             };
             let build = |feature| {
                 Some(
-                    &standing
+                    &liveness
                         .attached
                         .as_ref()
                         .filter(|_| context.state().has(feature))?
@@ -741,25 +747,25 @@ impl Sessions {
             };
             let archives = build(Feature::ArchivesLabel).map(|build| build.has_archives);
             let results = build(Feature::ResultsLabel).map(|build| build.has_results);
-            if notes && let Some(note) = standing.notes.news(&view, [archives, results], now_ms) {
+            if notes && let Some(note) = liveness.notes.news(&view, [archives, results], now_ms) {
                 context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
             }
             let noted_too_long = view
                 .silent_since_ms
                 .is_some_and(|since| log_ms >= since + grace_ms);
-            if now_ms >= standing.expires_ms || noted_too_long {
-                standing.expiring = true;
+            if now_ms >= liveness.expires_ms || noted_too_long {
+                liveness.expiring = true;
                 let reason = "the worker was not heard of in time".to_owned();
                 let expire = Command::ExpireSession(ExpireSession {
                     session: *session,
                     reason,
                 });
                 context.propose_urgent(expire, Waiter::Expiry(*session));
-            } else if now_ms >= standing.silent_ms
+            } else if now_ms >= liveness.silent_ms
                 && view.silent_since_ms.is_none()
-                && !standing.noting
+                && !liveness.noting
             {
-                standing.noting = true;
+                liveness.noting = true;
                 let note = Command::NoteSilence(NoteSilence {
                     session: *session,
                     silent: true,
@@ -771,21 +777,21 @@ impl Sessions {
 
     /// Handles a dropped expiry proposal: the session may still renew, or a later proposal ends it.
     pub(crate) fn expiry_lost(&mut self, session: u64) {
-        if let Some(standing) = self.standings.get_mut(&session) {
-            standing.expiring = false;
+        if let Some(liveness) = self.liveness.get_mut(&session) {
+            liveness.expiring = false;
         }
     }
 
     /// Drains a worker that reports the reclaim of its machine. The worker repeats the report, so a leader only needs
     /// to remember that it has proposed the drain.
     fn reclaimed(&mut self, context: &mut Context, session: u64) {
-        let (Some(view), Some(standing)) = (
+        let (Some(view), Some(liveness)) = (
             context.state().session(session),
-            self.standings.get_mut(&session),
+            self.liveness.get_mut(&session),
         ) else {
             return;
         };
-        if !std::mem::replace(&mut standing.reclaiming, true) {
+        if !std::mem::replace(&mut liveness.reclaiming, true) {
             let reason = RECLAIM_REASON.to_owned();
             let drain = DrainWorker {
                 request: None,
@@ -799,8 +805,8 @@ impl Sessions {
 
     /// The entry that was to drain a session will never be applied: the next repeat proposes it again.
     pub(crate) fn reclaim_lost(&mut self, session: u64) {
-        if let Some(standing) = self.standings.get_mut(&session) {
-            standing.reclaiming = false;
+        if let Some(liveness) = self.liveness.get_mut(&session) {
+            liveness.reclaiming = false;
         }
     }
 
@@ -819,10 +825,10 @@ impl Sessions {
     }
 }
 
-/// A worker's report is decided. `held` keeps the answers in it whose ends were accepted.
+/// A worker's report is decided. `cache` keeps the answers in it whose ends were accepted.
 pub(crate) fn report_decided(
     context: &mut Context,
-    held: &mut AnswerCache,
+    cache: &mut AnswerCache,
     call: CallId,
     answers: Vec<TaskAnswer>,
     outcome: Result<Outcome, Rejection>,
@@ -837,7 +843,7 @@ pub(crate) fn report_decided(
         return;
     };
     if !gap {
-        held.accept(answers, &verdicts);
+        cache.accept(answers, &verdicts);
     }
     let verdict = |(sequence, verdict): (u64, Verdict)| acknowledged::Verdict {
         sequence,
@@ -846,7 +852,7 @@ pub(crate) fn report_decided(
     let verdicts = verdicts.into_iter().map(verdict).collect();
     context.send_worker(
         call,
-        Message::Acknowledged(Acknowledged {
+        ToWorker::Acknowledged(Acknowledged {
             sequence: applied_sequence,
             gap,
             verdicts,

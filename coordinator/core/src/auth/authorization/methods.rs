@@ -11,7 +11,7 @@ use super::{
     Grant, Rights, RoleBinding, UserRole,
     tests::{bob, state, whose},
 };
-use crate::core::{allows, need_of, row};
+use crate::core::{allows, permission_for, row};
 
 /// All messages, by their full names.
 fn messages() -> BTreeMap<String, DescriptorProto> {
@@ -84,7 +84,7 @@ fn every_call_says_who_may_make_it() {
             let jobs = calls
                 .iter()
                 .zip(1..)
-                .filter(|(call, _)| rights.check(&need_of(call), whose).is_ok());
+                .filter(|(call, _)| rights.check(&permission_for(call), whose).is_ok());
             let jobs: String = jobs.map(|(_, job): (_, u64)| job.to_string()).collect();
             if jobs.is_empty() {
                 "-".to_owned()
