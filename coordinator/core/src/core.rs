@@ -1,6 +1,7 @@
 //! The core's handling of each input, and the order of its steps at the end of a batch.
 
 pub(crate) mod context;
+mod dispatch;
 mod outcomes;
 mod routes;
 mod write_gate;
@@ -52,9 +53,11 @@ use crate::{
     watches::Watches,
     workers::{
         execs::Execs,
-        grants::{self, InstructionBatch, Specs},
+        grants::{self, InstructionBatch},
         planning::Planning,
-        sessions::{self, Sessions},
+        reports,
+        sessions::Sessions,
+        specs::Specs,
     },
 };
 
@@ -503,13 +506,7 @@ impl Core {
                 }
             }
             Waiter::Report { call, answers } => {
-                sessions::report_decided(
-                    &mut self.context,
-                    &mut self.answers,
-                    call,
-                    answers,
-                    outcome,
-                );
+                reports::decided(&mut self.context, &mut self.answers, call, answers, outcome);
             }
             Waiter::Stream { call, closing } => {
                 streams::decided(&mut self.context, call, closing, outcome)

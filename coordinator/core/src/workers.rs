@@ -5,6 +5,8 @@ pub(crate) mod grants;
 pub(crate) mod locality;
 mod old_outputs;
 pub(crate) mod planning;
+pub(crate) mod reports;
 pub(crate) mod sessions;
+pub(crate) mod specs;
 pub(crate) mod task_calls;
 pub(crate) mod worker_calls;

@@ -28,7 +28,7 @@ use crate::{
     messages::CallId,
     raft::proposals::Waiter,
     refusal::{self, invalid},
-    workers::{grants::Specs, sessions::Sessions},
+    workers::{sessions::Sessions, specs::Specs},
 };
 
 /// Interval between checks for tasks without a writer, in milliseconds.

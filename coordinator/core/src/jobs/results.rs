@@ -18,7 +18,7 @@ use crate::{
     jobs::requests::select,
     refusal::{self, Code, refusal},
     settings::Settings,
-    workers::grants::Specs,
+    workers::specs::Specs,
 };
 
 pub(crate) fn find(

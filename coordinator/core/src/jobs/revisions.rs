@@ -25,7 +25,7 @@ use crate::{
         staging, submission,
     },
     refusal::{self, Code, refusal},
-    workers::grants::Specs,
+    workers::specs::Specs,
 };
 
 /// The changed variables that a list of revisions shows.

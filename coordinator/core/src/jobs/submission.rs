@@ -1,5 +1,8 @@
 //! Converts a submitter's `JobSpec` to the scheduler's `JobSubmission`, and back.
 
+mod array;
+mod durations;
+mod files;
 mod gang;
 mod image;
 mod label;
@@ -9,8 +12,6 @@ mod project;
 mod results;
 mod texts;
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use proto::{
     ErrorReason,
@@ -19,11 +20,16 @@ use proto::{
     legacy, limits,
     ranges::Effort,
     skew::NewField,
-    v1::{Checkpoint, IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray},
+    v1::{JobSpec, Resources, TaskArray},
 };
 
-pub(crate) use self::label::require_label;
-use self::path::check_path;
+use self::{
+    array::ranges,
+    durations::{span, time_limit},
+    files::{blobs, check_checkpoint, check_input, check_output, missing_of_server},
+    path::{check_path, check_place},
+};
+pub(crate) use self::{durations::duration_ms, label::require_label};
 use crate::{
     auth::authorization,
     calls::CallOrigin,
@@ -367,26 +373,6 @@ pub(crate) fn write(spec: &Bytes, view: &scheduler::JobSubmissionView) -> Option
     Some(spec)
 }
 
-fn span(milliseconds: u64) -> prost_types::Duration {
-    let nanos = (milliseconds % 1_000) as i32 * 1_000_000;
-    prost_types::Duration {
-        seconds: (milliseconds / 1_000) as i64,
-        nanos,
-    }
-}
-
-/// A time limit in milliseconds; 0 means no limit.
-fn time_limit(limit: Option<&prost_types::Duration>, field: &str) -> Result<u64, Refusal> {
-    match duration_ms(limit, field)? {
-        Some(0) => Err(invalid(
-            field,
-            "the time limit is zero",
-            "leave it out for none, or give e.g. `90s`",
-        )),
-        limit => Ok(limit.unwrap_or_default()),
-    }
-}
-
 fn resources(asked: Option<Resources>) -> Result<Resources, Refusal> {
     let mut resources = asked.unwrap_or_default();
     if resources.cpu_milli == 0 {
@@ -416,211 +402,10 @@ fn resources(asked: Option<Resources>) -> Result<Resources, Refusal> {
     Ok(resources)
 }
 
-fn check_input(input: &Input) -> Result<(), Refusal> {
-    let source = &input.source;
-    let known = source.strip_prefix("s3://").map(|rest| {
-        rest.split_once('/')
-            .is_some_and(|(bucket, _)| !bucket.is_empty())
-    });
-    let known = known.or_else(|| source.strip_prefix("job:").map(|rest| rest.contains('/')));
-    let known = known.or_else(|| proto::web::is_source(source).then_some(true));
-    // A source that begins with a placeholder is checked by the worker, which knows the value.
-    let first = proto::template::placeholders(source).into_iter().next();
-    let known = known.or_else(|| Some(source.starts_with(&format!("{{{}}}", first?))));
-    if known != Some(true) {
-        let message = format!("invalid input source `{source}`");
-        return Err(invalid(
-            "inputs",
-            message,
-            "write s3://bucket/key, s3://bucket/prefix/, job:41/PATH or https://HOST/PATH#sha256=HEX",
-        ));
-    }
-    check_path("inputs", &input.path)
-}
-
-fn check_output(output: &Output) -> Result<(), Refusal> {
-    let bucket = output
-        .prefix
-        .strip_prefix("s3://")
-        .map(|rest| rest.split('/').next().unwrap_or_default());
-    if bucket.is_none_or(str::is_empty) {
-        let message = format!(
-            "the output prefix `{}` is not an S3 location",
-            output.prefix
-        );
-        return Err(invalid(
-            "outputs",
-            message,
-            "write GLOB=s3://bucket/prefix/",
-        ));
-    }
-    check_path("outputs", &output.glob)
-}
-
-fn check_checkpoint(checkpoint: &Checkpoint) -> Result<(), Refusal> {
-    let path = &checkpoint.path;
-    let hint = "name a directory below the task's directory, e.g. `ckpt`; each task has its own";
-    if path.len() > 255 || path.contains(['\0', ':']) || !proto::template::is_fixed(path) {
-        return Err(invalid(
-            "checkpoint",
-            "the path has a placeholder, a `:`, a zero byte, or more than 255 bytes",
-            hint,
-        ));
-    }
-    check_path("checkpoint", path)?;
-    if path.split('/').all(|part| matches!(part, "" | ".")) {
-        return Err(invalid(
-            "checkpoint",
-            "the task's whole directory can't be its checkpoint",
-            hint,
-        ));
-    }
-    if duration_ms(checkpoint.interval.as_ref(), "checkpoint")?
-        .is_some_and(|interval_ms| interval_ms < 1_000)
-    {
-        return Err(invalid(
-            "checkpoint",
-            "the interval is below a second",
-            "give e.g. `5m`",
-        ));
-    }
-    Ok(())
-}
-
-/// Jobs stay out of the grid's own objects: the logs and results of others. Only what stands in front of the first
-/// placeholder is known here; the worker looks again at the whole.
-fn check_place(field: &str, url: &str, grid_prefix: &str) -> Result<(), Refusal> {
-    const UNKNOWN: char = '\0';
-    let expanded = proto::template::expand(url, |_| Some(UNKNOWN.to_string())).unwrap_or_default();
-    let known = expanded.split(UNKNOWN).next().unwrap_or_default();
-    if !proto::reserved::is_reserved(grid_prefix, known) {
-        return Ok(());
-    }
-    let message = format!("`{url}` is among the grid's own objects, below `{grid_prefix}`");
-    Err(invalid(
-        field,
-        message,
-        "use another prefix; what a task wrote is in `millgrid logs` and `millgrid job outputs`",
-    ))
-}
-
-pub(crate) fn duration_ms(
-    duration: Option<&prost_types::Duration>,
-    field: &str,
-) -> Result<Option<u64>, Refusal> {
-    let Some(duration) = duration else {
-        return Ok(None);
-    };
-    let negative = duration.seconds < 0 || duration.nanos < 0;
-    // The limit is a thousand years, so that no sum of milliseconds overflows.
-    if negative || duration.seconds as u64 > limits::TIME_LIMIT_MS / 1_000 {
-        return Err(invalid(
-            field,
-            "a duration that is negative or above a thousand years",
-            "give e.g. `1h30m`",
-        ));
-    }
-    Ok(Some(
-        duration.seconds as u64 * 1_000 + duration.nanos as u64 / 1_000_000,
-    ))
-}
-
-/// The ranges, taken out of the spec, and whether the job is an array.
-fn ranges(spec: &mut JobSpec, effort: &mut Effort) -> Result<(Vec<IndexRange>, bool), Refusal> {
-    let Some(TaskArray { ranges, rows }) = spec.array.as_mut() else {
-        return Ok((
-            vec![IndexRange {
-                first: 0,
-                last: 0,
-                step: 1,
-            }],
-            false,
-        ));
-    };
-    let mut ranges = std::mem::take(ranges);
-    if let Some(rows) = rows {
-        let count = row_count(rows)?;
-        if ranges.is_empty() && count > 0 {
-            ranges = vec![IndexRange {
-                first: 0,
-                last: count - 1,
-                step: 1,
-            }];
-        }
-        let tasks = ranges
-            .iter()
-            .map(IndexRange::count)
-            .fold(0, u64::saturating_add);
-        if tasks != count && count > 0 {
-            let message = format!("{tasks} tasks, but {count} rows");
-            return Err(invalid("array.rows", message, "give one row for each task"));
-        }
-    }
-    proto::ranges::validate_within(effort, &ranges).map_err(|malformed| {
-        invalid(
-            "array",
-            malformed.to_string(),
-            "write e.g. `--array 0-99` or `0-9,20-30:2`",
-        )
-    })?;
-    Ok((ranges, true))
-}
-
-fn row_count(rows: &Rows) -> Result<u64, Refusal> {
-    let chunks = rows.blob.as_ref().map_or(0, |blob| blob.chunk_hashes.len());
-    if chunks != rows.rows_in_chunk.len() {
-        let message = format!(
-            "{chunks} chunks, but {} row counts",
-            rows.rows_in_chunk.len()
-        );
-        return Err(invalid(
-            "array.rows",
-            message,
-            "give the number of rows of each chunk",
-        ));
-    }
-    // Chunks are limited because each grant searches them for its row.
-    if chunks > limits::BLOBS_OF_A_JOB {
-        let message = format!("{chunks} chunks, {} at most", limits::BLOBS_OF_A_JOB);
-        return Err(invalid(
-            "array.rows",
-            message,
-            "fill each chunk, or split the table into several jobs",
-        ));
-    }
-    Ok(rows.rows_in_chunk.iter().map(|rows| u64::from(*rows)).sum())
-}
-
-/// A path that the job's fork server names and the job hasn't.
-fn missing_of_server(spec: &JobSpec) -> Option<&str> {
-    let wanted = &spec.fork_server.as_ref()?.files;
-    let has = |path: &String| spec.files.iter().any(|file| file.path == *path);
-    match wanted.len() {
-        1..=16 => wanted.iter().find(|path| !has(path)).map(String::as_str),
-        _ => Some(""),
-    }
-}
-
-/// Hashes of everything that must live as long as the job.
-fn blobs(spec: &JobSpec) -> Vec<Bytes> {
-    let rows = spec
-        .array
-        .iter()
-        .filter_map(|array| array.rows.as_ref())
-        .filter_map(|rows| rows.blob.as_ref());
-    let files = spec
-        .files
-        .iter()
-        .filter_map(|file: &LocalFile| file.blob.as_ref());
-    let hashes: BTreeSet<Bytes> = rows
-        .chain(files)
-        .flat_map(|blob| blob.chunk_hashes.iter().cloned())
-        .collect();
-    hashes.into_iter().collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use proto::v1::{Input, Output};
+
     use super::*;
 
     #[track_caller]

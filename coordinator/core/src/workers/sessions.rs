@@ -14,33 +14,27 @@ use std::{
 
 use proto::{
     ErrorReason, Timestamp,
-    internal::{
-        DrainWorker, ExpireSession, Grant, NoteSilence, OpenSession, WorkerReport, command::Command,
-    },
+    internal::{DrainWorker, ExpireSession, Grant, NoteSilence, OpenSession, command::Command},
     legacy::WorkerRelease,
     v1::{
-        self, Acknowledged, AttemptKey, Renewed, SessionEnded, SessionOpened, acknowledged,
-        coordinator_message::Message as ToWorker, report_item,
-        worker_message::Message as FromWorker,
+        self, AttemptKey, Renewed, SessionEnded, SessionOpened,
+        coordinator_message::Message as ToWorker, worker_message::Message as FromWorker,
     },
 };
-use scheduler::{Feature, Outcome, Rejection, SessionView, State, Verdict};
+use scheduler::{Feature, Outcome, Rejection, SessionView, State};
 
 use self::{machines::sentence, notes::Notes};
 use crate::{
     auth::certified,
     calls::CallOrigin,
     core::context::Context,
-    jobs::{
-        answers::{self, AnswerCache, TaskAnswer},
-        reuse, staging,
-    },
+    jobs::staging,
     limits,
     messages::CallId,
     raft::{proposals::Waiter, reads::Reader},
     refusal::{self, invalid},
     settings::Settings,
-    workers::{grants::SentSpecs, locality::Caches},
+    workers::{grants::SentSpecs, locality::Caches, reports},
 };
 
 /// All sessions are checked for their deadlines this many times in a renewal interval: less often the more there are.
@@ -380,18 +374,8 @@ impl Sessions {
                     self.caches.set(session, &renew.cached_inputs);
                 }
             }
-            (Stream::Attached { session }, Some(FromWorker::Report(mut report))) => {
-                let answers = answers::take(&mut report);
-                check_proofs(&mut report, context.state().rules_version());
-                reuse::fit_report(context.state(), *session, &mut report);
-                let report = WorkerReport {
-                    session: *session,
-                    report: Some(report),
-                };
-                context.propose_urgent(
-                    Command::WorkerReport(report),
-                    Waiter::Report { call, answers },
-                );
+            (Stream::Attached { session }, Some(FromWorker::Report(report))) => {
+                reports::propose(context, call, *session, report);
             }
             (&Stream::Attached { session }, Some(FromWorker::SpotNotice(_))) => {
                 self.reclaimed(context, session)
@@ -821,68 +805,6 @@ impl Sessions {
                     nonce,
                 });
             }
-        }
-    }
-}
-
-/// A worker's report is decided. `cache` keeps the answers in it whose ends were accepted.
-pub(crate) fn report_decided(
-    context: &mut Context,
-    cache: &mut AnswerCache,
-    call: CallId,
-    answers: Vec<TaskAnswer>,
-    outcome: Result<Outcome, Rejection>,
-) {
-    // A rejection means that the session is over: its stream is told by the event that ended it.
-    let Ok(Outcome::Reported {
-        applied_sequence,
-        gap,
-        verdicts,
-    }) = outcome
-    else {
-        return;
-    };
-    if !gap {
-        cache.accept(answers, &verdicts);
-    }
-    let verdict = |(sequence, verdict): (u64, Verdict)| acknowledged::Verdict {
-        sequence,
-        outcome: verdict as i32,
-    };
-    let verdicts = verdicts.into_iter().map(verdict).collect();
-    context.send_worker(
-        call,
-        ToWorker::Acknowledged(Acknowledged {
-            sequence: applied_sequence,
-            gap,
-            verdicts,
-        }),
-    );
-}
-
-/// Clears log proofs and image digests that have the wrong length, and whatever the rules version doesn't know yet.
-fn check_proofs(report: &mut v1::Report, rules: u32) {
-    for item in &mut report.items {
-        item.item.take_if(|item| {
-            matches!(item, report_item::Item::Ready(_)) && rules < Feature::Gangs.since()
-        });
-        if let Some(report_item::Item::Ended(ended)) = &mut item.item {
-            ended.agent_restarted &= rules >= Feature::TighterStops.since();
-        }
-        if let Some(report_item::Item::Ended(ended)) = &mut item.item
-            && (rules < Feature::LogProofs.since()
-                || ended.log_proof.len() != scheduler::limits::LOG_PROOF_BYTES)
-        {
-            ended.log_proof.clear();
-        }
-        if let Some(
-            report_item::Item::Started(v1::Started { image_digest, .. })
-            | report_item::Item::Ended(v1::Ended { image_digest, .. }),
-        ) = &mut item.item
-            && (rules < Feature::Images.since()
-                || image_digest.len() != size_of::<proto::image::Digest>())
-        {
-            image_digest.clear();
         }
     }
 }

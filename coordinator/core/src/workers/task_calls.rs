@@ -15,7 +15,7 @@ use crate::{
     calls::CallOrigin,
     messages::CallId,
     refusal,
-    workers::grants::Specs,
+    workers::specs::Specs,
 };
 
 /// Unwraps a task's call into its caller and request. Refused unless `worker` currently holds the attempt.

@@ -7,6 +7,7 @@ use proto::{
     v1::{Constraint, JobSpec},
 };
 
+use super::path::check_place;
 use crate::refusal::invalid;
 
 /// Checks the job's image, if it has one, and returns the constraint that keeps the job from workers that can't run it.
@@ -19,7 +20,7 @@ pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<Option<Constrai
         .map_err(|why| invalid("image", why, image::HINT))?
         .location;
     if let Location::S3(folder) = &location {
-        super::check_place("image", &format!("{folder}/"), grid_prefix)?;
+        check_place("image", &format!("{folder}/"), grid_prefix)?;
     }
     if !image.secret.is_empty() && secrets::Source::parse(&image.secret).is_none() {
         return Err(invalid(

@@ -1,0 +1,49 @@
+//! Converts the durations of the API to milliseconds, and back.
+
+use proto::{internal::Refusal, limits};
+
+use crate::refusal::invalid;
+
+pub(crate) fn duration_ms(
+    duration: Option<&prost_types::Duration>,
+    field: &str,
+) -> Result<Option<u64>, Refusal> {
+    let Some(duration) = duration else {
+        return Ok(None);
+    };
+    let negative = duration.seconds < 0 || duration.nanos < 0;
+    // The limit is a thousand years, so that no sum of milliseconds overflows.
+    if negative || duration.seconds as u64 > limits::TIME_LIMIT_MS / 1_000 {
+        return Err(invalid(
+            field,
+            "a duration that is negative or above a thousand years",
+            "give e.g. `1h30m`",
+        ));
+    }
+    Ok(Some(
+        duration.seconds as u64 * 1_000 + duration.nanos as u64 / 1_000_000,
+    ))
+}
+
+/// A time limit in milliseconds; 0 means no limit.
+pub(super) fn time_limit(
+    limit: Option<&prost_types::Duration>,
+    field: &str,
+) -> Result<u64, Refusal> {
+    match duration_ms(limit, field)? {
+        Some(0) => Err(invalid(
+            field,
+            "the time limit is zero",
+            "leave it out for none, or give e.g. `90s`",
+        )),
+        limit => Ok(limit.unwrap_or_default()),
+    }
+}
+
+pub(super) fn span(milliseconds: u64) -> prost_types::Duration {
+    let nanos = (milliseconds % 1_000) as i32 * 1_000_000;
+    prost_types::Duration {
+        seconds: (milliseconds / 1_000) as i64,
+        nanos,
+    }
+}

@@ -1,0 +1,189 @@
+//! The decoded specs of jobs, in the form in which workers get them.
+
+use std::collections::BTreeMap;
+
+use proto::{
+    legacy::{self, WorkerRelease},
+    v1::{AttemptKey, GrantedJob, JobSpec, Rows},
+};
+use scheduler::{Feature, State};
+
+use crate::{
+    jobs::{rows::RowReader, steps},
+    limits,
+};
+
+/// Decoded specs of jobs that are being granted, within [`limits::MAX_CACHED_SPEC_BYTES`].
+#[derive(Debug, Default)]
+pub(crate) struct Specs {
+    /// The specs, by job and revision.
+    jobs: BTreeMap<(u64, u32), Spec>,
+    bytes: usize,
+}
+
+/// One revision of a job's spec.
+#[derive(Debug)]
+pub(super) struct Spec {
+    job: GrantedJob,
+    rows: Option<Rows>,
+    reader: RowReader,
+    /// Bytes of the encoded spec.
+    length: usize,
+}
+
+impl Specs {
+    fn of(&mut self, state: &State, job: u64) -> Option<&mut Spec> {
+        self.of_revision(state, job, state.current_revision(job))
+    }
+
+    pub(super) fn of_revision(
+        &mut self,
+        state: &State,
+        job: u64,
+        revision: u32,
+    ) -> Option<&mut Spec> {
+        if !self.jobs.contains_key(&(job, revision)) {
+            let spec = Spec::read(state, job, revision)?;
+            self.bytes += spec.bytes();
+            // The oldest job is evicted first: it is the most likely to have had all its grants.
+            while self.bytes > limits::MAX_CACHED_SPEC_BYTES
+                && let Some((_, oldest)) = self.jobs.pop_first()
+            {
+                self.bytes -= oldest.bytes();
+            }
+            self.jobs.insert((job, revision), spec);
+        }
+        self.jobs.get_mut(&(job, revision))
+    }
+
+    /// Whether tasks of one job have outputs of another as inputs.
+    pub(crate) fn reads_from(&mut self, state: &State, reader: u64, job: u64) -> bool {
+        let spec = self
+            .of(state, reader)
+            .and_then(|spec| spec.job.spec.as_ref());
+        spec.is_some_and(|spec| {
+            spec.inputs
+                .iter()
+                .any(|input| is_output_of(&input.source, job))
+        })
+    }
+
+    /// Whether an attempt has a checkpoint of its own. The nodes of a multi-node job share node 0's.
+    pub(super) fn has_checkpoint(&mut self, state: &State, key: &AttemptKey) -> bool {
+        let spec = self
+            .of(state, key.job_id)
+            .and_then(|spec| spec.job.spec.as_ref());
+        spec.is_some_and(|spec| spec.checkpoint.is_some() && (spec.nodes == 0 || key.ordinal == 0))
+    }
+
+    /// Whether the task of a job reads what its submitter sends.
+    pub(crate) fn takes_input(&mut self, state: &State, job: u64) -> bool {
+        self.of(state, job)
+            .and_then(|spec| spec.job.spec.as_ref())
+            .is_some_and(|spec| spec.takes_input)
+    }
+}
+
+impl Spec {
+    fn read(state: &State, job: u64, revision: u32) -> Option<Self> {
+        let encoded = state.spec_of_revision(job, revision)?;
+        let length = encoded.len();
+        let legacy_syntax = state.has_legacy_syntax(job, encoded);
+        let mut spec = JobSpec::decode(encoded).ok()?;
+        steps::resolve(&mut spec, job);
+        // The next leader may be of an older release, which ends the stream of a worker that asks for input.
+        spec.takes_input &= state.has(Feature::MachineSessions);
+        // The worker gets its own row with each grant; the whole table it has no use for.
+        let rows = spec.array.take().and_then(|array| array.rows);
+        let owner = state.submission(job)?.terms.owner;
+        let job = GrantedJob {
+            job_id: job,
+            spec: Some(spec),
+            resources: None,
+            owner,
+            time_limit_ms: 0,
+            legacy_syntax,
+            revision,
+        };
+        Some(Self {
+            job,
+            rows,
+            reader: RowReader::default(),
+            length,
+        })
+    }
+
+    /// The job in a syntax that a worker of this release reads correctly.
+    pub(super) fn for_worker(&self, release: WorkerRelease) -> GrantedJob {
+        let mut job = self.job.clone();
+        if let Some(spec) = job
+            .spec
+            .as_mut()
+            .filter(|spec| spec.current_staging && release != WorkerRelease::Current)
+        {
+            super::old_outputs::spell_out_directories(spec);
+        }
+        match (&mut job.spec, release, job.legacy_syntax) {
+            (Some(spec), WorkerRelease::First, false) => legacy::to_legacy_syntax(spec),
+            (Some(spec), WorkerRelease::Second, true) => legacy::to_current_syntax(spec),
+            _ => {}
+        }
+        job
+    }
+
+    /// The size of the stored spec, in bytes.
+    pub(super) fn encoded_len(&self) -> usize {
+        self.length
+    }
+
+    /// A task's row of the job's table, if the job has a table.
+    pub(super) fn row(&mut self, state: &State, ordinal: u32) -> Option<String> {
+        let rows = self.rows.as_ref()?;
+        self.reader.row(state, rows, ordinal)
+    }
+
+    /// Approximate memory use, in bytes.
+    fn bytes(&self) -> usize {
+        let rows = if self.rows.is_some() {
+            limits::MAX_CACHED_ROWS_BYTES
+        } else {
+            0
+        };
+        self.length + limits::MAX_CACHED_JOB_BYTES + rows
+    }
+}
+
+/// Whether an input's source is an output of a job, or may be once its placeholders are replaced.
+fn is_output_of(source: &str, job: u64) -> bool {
+    let Some(named) = source.strip_prefix("job:") else {
+        return source.starts_with('{');
+    };
+    let task = named.split('/').next().unwrap_or_default();
+    task.contains('{')
+        || task
+            .split('.')
+            .next()
+            .is_some_and(|text| text.parse() == Ok(job))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_input_names_the_job_whose_output_it_is() {
+        for (source, expected) in [
+            ("job:41/a", true),
+            ("job:41.7/a", true),
+            ("job:41", true),
+            ("job:{line}/a", true),
+            ("{line}", true),
+            ("job:4/41", false),
+            ("job:4.41/a", false),
+            ("s3://b/job:41/a", false),
+            ("job:", false),
+        ] {
+            assert_eq!(is_output_of(source, 41), expected, "{source}");
+        }
+    }
+}
