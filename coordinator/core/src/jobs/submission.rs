@@ -20,15 +20,11 @@ use proto::{
     legacy, limits,
     ranges::Effort,
     skew::NewField,
-    v1::{JobSpec, Resources, TaskArray},
+    v1::{JobSpec, Resources},
 };
+use scheduler::{Feature, State};
 
-use self::{
-    array::ranges,
-    durations::{span, time_limit},
-    files::{blobs, check_checkpoint, check_input, check_output, missing_of_server},
-    path::{check_path, check_place},
-};
+use self::durations::{backoff_range_ms, span, time_limit};
 pub(crate) use self::{durations::duration_ms, label::require_label};
 use crate::{
     auth::authorization,
@@ -38,7 +34,14 @@ use crate::{
     refusal::{self, invalid},
 };
 
-/// Like [`read`], and refuses what no worker could ever run.
+/// The CPUs of a task that asks for none.
+const DEFAULT_CPU_MILLI: u64 = 1_000;
+/// The most bytes that a dependency's tag and length add to a spec.
+const DEPENDENCY_FRAMING_BYTES: usize = 8;
+/// The bytes by which a spec may exceed its limit before it is parsed. The exact limit applies to the stored spec.
+const SPEC_SLACK_BYTES: usize = 64;
+
+/// Validates a job, and converts it for the scheduler. Refuses a job that no worker could ever run.
 pub(crate) fn admit(
     spec: JobSpec,
     context: &Context,
@@ -57,71 +60,103 @@ pub(crate) fn admit_any_size(
     origin: Option<&CallOrigin>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
-    if let Some(message) =
-        NewField::of(&spec).and_then(|field| field.problem(context.state().rules_version()))
-    {
-        return Err(refusal::refusal(
-            refusal::Code::FailedPrecondition,
-            ErrorReason::RulesTooOld,
-            message,
-            NewField::HINT,
-        ));
-    }
-    let names_worker = spec
-        .constraints
-        .iter()
-        .any(|one| one.labels().any(|label| label == WORKER_LABEL));
-    let by_name = NewField {
-        name: WORKER_LABEL,
-        rules: scheduler::Feature::WorkerNames.since(),
-    };
-    if let Some(message) = by_name
-        .problem(context.state().rules_version())
-        .filter(|_| names_worker)
-    {
-        return Err(refusal::refusal(
-            refusal::Code::FailedPrecondition,
-            ErrorReason::RulesTooOld,
-            message,
-            NewField::HINT,
-        ));
-    }
-    spec.current_staging = context.state().has(scheduler::Feature::CompleteOutputs)
-        && (!spec.outputs.is_empty() || spec.checkpoint.is_some() || spec.image.is_some());
-    let needs_marker =
-        !context.state().has(scheduler::Feature::LiteralBraces) && legacy::is_ambiguous(&spec);
+    let state = context.state();
     let owner = origin.map_or("", |origin| &origin.caller.name);
+    check_rules_version(state, &spec)?;
+
+    spec.current_staging = uses_current_staging(state, &spec);
+    let needs_syntax_marker = is_ambiguous_under_old_rules(state, &spec);
     let pins = archives::pins(owner, &spec);
     results::fill_prefixes(context.settings(), owner, &mut spec)?;
-    let needs_current_worker = results::needs_current_worker(context.state(), &spec)
-        || project::needs_current_worker(&spec)
-        || image::needs_current_worker(&spec)
-        || gang::needs_current_worker(&spec);
+    let needs_current_worker = needs_current_worker(state, &spec);
     let not_before_ms = delay::not_before_ms(spec.not_before.take(), context.wall_ms())?;
+
     let mut job = read(spec, &context.settings().grid_prefix, origin, effort)?;
+
     job.not_before_ms = not_before_ms;
-    archives::hide_pins(context.state(), &mut job.blobs);
+    archives::hide_pins(state, &mut job.blobs);
     job.blobs.extend(pins);
     if needs_current_worker {
         require_label(&mut job, proto::results::LABEL);
     }
-    if needs_marker {
-        let mut marked = job.spec.to_vec();
-        legacy::mark_current(&mut marked);
-        job.spec = marked.into();
+    if needs_syntax_marker {
+        mark_current_syntax(&mut job);
     }
     Ok(job)
 }
 
+/// Refuses a job that uses something which the grid's rules version doesn't know yet.
+fn check_rules_version(state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+    if let Some(field) = NewField::of(spec) {
+        check_field_is_known(state, field)?;
+    }
+
+    let mut labels = spec
+        .constraints
+        .iter()
+        .flat_map(|constraint| constraint.labels());
+    if labels.any(|label| label == WORKER_LABEL) {
+        let worker_name = NewField {
+            name: WORKER_LABEL,
+            rules: Feature::WorkerNames.since(),
+        };
+        check_field_is_known(state, worker_name)?;
+    }
+    Ok(())
+}
+
+fn check_field_is_known(state: &State, field: NewField) -> Result<(), Refusal> {
+    let Some(message) = field.problem(state.rules_version()) else {
+        return Ok(());
+    };
+
+    Err(refusal::refusal(
+        refusal::Code::FailedPrecondition,
+        ErrorReason::RulesTooOld,
+        message,
+        NewField::HINT,
+    ))
+}
+
+/// Whether the job has outputs, a checkpoint or an image, and the rules version has today's staging for them.
+fn uses_current_staging(state: &State, spec: &JobSpec) -> bool {
+    let is_affected = !spec.outputs.is_empty() || spec.checkpoint.is_some() || spec.image.is_some();
+    is_affected && state.has(Feature::CompleteOutputs)
+}
+
+/// Whether the grid's rules still have the legacy syntax, in which this spec would mean something else.
+fn is_ambiguous_under_old_rules(state: &State, spec: &JobSpec) -> bool {
+    !state.has(Feature::LiteralBraces) && legacy::is_ambiguous(spec)
+}
+
+fn mark_current_syntax(job: &mut JobSubmission) {
+    let mut marked = job.spec.to_vec();
+    legacy::mark_current(&mut marked);
+    job.spec = marked.into();
+}
+
+/// Whether a worker of an older release would run the job wrongly.
+fn needs_current_worker(state: &State, spec: &JobSpec) -> bool {
+    results::needs_current_worker(state, spec)
+        || project::needs_current_worker(spec)
+        || image::needs_current_worker(spec)
+        || gang::needs_current_worker(spec)
+}
+
+/// Refuses resources that no pool's workers could ever offer. Anything passes while the largest workers are unknown.
 pub(crate) fn check_feasible(
     context: &Context,
     resources: Option<&Resources>,
     alternatives: &[Resources],
 ) -> Result<(), Refusal> {
-    let ceilings = context.ceilings();
-    let Some(resources) = resources.filter(|_| !ceilings.is_empty()) else {
+    let Some(resources) = resources else {
         return Ok(());
     };
+    let ceilings = context.ceilings();
+    if ceilings.is_empty() {
+        return Ok(());
+    }
+
     scheduler::Pool::feasible(&ceilings, resources, alternatives).map_err(|message| {
         let hint = "ask for less, or add a pool with larger workers";
         refusal::refusal(
@@ -141,150 +176,128 @@ pub(crate) fn read(
     origin: Option<&CallOrigin>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
-    // These two fields are always overwritten, so that a submitter can't forge them.
-    spec.parent = origin.and_then(|origin| origin.parent);
-    spec.grant = origin
-        .map(|origin| authorization::encoded_grant(&origin.caller))
-        .unwrap_or_default();
-    if spec.takes_input && spec.array.is_some() {
-        let message = "the tasks of an array can't share one standard input";
-        return Err(invalid(
-            "takes_input",
-            message,
-            "give them files, `--in`, or rows, `--each-line`",
-        ));
-    }
-    if spec.command.is_empty() && spec.script.is_empty() && spec.image.is_none() {
-        return Err(invalid(
-            "command",
-            "there is neither a command nor a script",
-            "pass a command after `--`",
-        ));
-    }
-    if spec
-        .command
-        .first()
-        .is_some_and(|program| program.is_empty() && spec.script.is_empty())
-    {
-        return Err(invalid(
-            "command",
-            "the command is an empty string",
-            "name a program",
-        ));
-    }
-    // The size is checked before any text is parsed. Ranges and dependencies don't count; they are taken out later.
-    let of_ranges = |array: &TaskArray| {
-        array.encoded_len() - array.rows.as_ref().map_or(0, |rows| rows.encoded_len())
-    };
-    let apart = spec.array.as_ref().map_or(0, of_ranges)
-        + spec
-            .after
-            .iter()
-            .map(|edge| edge.encoded_len() + 8)
-            .sum::<usize>();
-    let bytes = spec.encoded_len();
-    if bytes > limits::SPEC_BYTES + apart + 64 {
-        return Err(too_large(bytes));
-    }
+    record_origin(&mut spec, origin);
+    check_standard_input(&spec)?;
+    check_command(&spec)?;
+    check_size_before_parsing(&spec)?;
+
     if spec.queue.is_empty() {
         spec.queue = "default".to_owned();
     }
-    let asked = resources(spec.resources.take())?;
-    spec.resources = Some(asked);
+    spec.resources = Some(admit_resources(spec.resources.unwrap_or_default())?);
+
     texts::check(&spec)?;
     texts::check_placeholders(&spec)?;
-    let has_mounts = mounts::check(&spec)?;
+    let mount_constraints = mounts::check(&spec)?;
     gang::check(&spec)?;
-    let runs_images = image::check(&spec, grid_prefix)?;
+    let image_constraint = image::check(&spec, grid_prefix)?;
     project::check(&spec, grid_prefix)?;
-    for input in &spec.inputs {
-        check_input(input)?;
-        check_place("inputs", &input.source, grid_prefix)?;
-    }
-    for output in &spec.outputs {
-        check_output(output)?;
-        if !output.to_grid {
-            check_place("outputs", &output.prefix, grid_prefix)?;
-        }
-    }
-    spec.checkpoint.iter().try_for_each(check_checkpoint)?;
-    for file in &spec.files {
-        check_path("files", &file.path)?;
-        // A spec that was copied from a job that the caller may not read has sizes, but no hashes.
-        if file
-            .blob
-            .as_ref()
-            .is_some_and(|blob| blob.size > 0 && blob.chunk_hashes.is_empty())
-        {
-            let message = format!("file `{}` has a size but no content", file.path);
-            return Err(invalid(
-                "files",
-                message,
-                "upload the file, or take it from a job that you may read",
-            ));
-        }
-    }
+    files::check(&spec, grid_prefix)?;
     if spec.reuse {
         reuse::check(&spec)?;
     }
     spec.hide_reuse_by_tag();
-    if let Some(missing) = missing_of_server(&spec) {
-        let message = format!("it names `{missing}`, which isn't among the job's files");
-        return Err(invalid(
-            "fork_server.files",
-            message,
-            "name 1 to 16 of the files that are uploaded with the job",
-        ));
+    files::check_fork_server(&spec)?;
+
+    let mut job = take_scheduling_fields(&mut spec, effort)?;
+    job.constraints.extend(image_constraint);
+    job.constraints.extend(mount_constraints);
+    job.constraints.extend(project::worker_constraint(&spec));
+    job.constraints.extend(legacy::worker_constraint(&spec));
+
+    let ready_time_ms = duration_ms(spec.ready_time.as_ref(), "ready_time")?;
+    gang::add_settings(&spec, ready_time_ms, &mut job);
+
+    job.spec = encode_within_limit(&spec)?;
+    Ok(job)
+}
+
+/// Records the submitter's parent task and grant. Both fields are always overwritten, so that nobody can forge them.
+fn record_origin(spec: &mut JobSpec, origin: Option<&CallOrigin>) {
+    spec.parent = origin.and_then(|origin| origin.parent);
+    spec.grant = match origin {
+        Some(origin) => authorization::encoded_grant(&origin.caller),
+        None => Bytes::new(),
+    };
+}
+
+fn check_standard_input(spec: &JobSpec) -> Result<(), Refusal> {
+    if spec.takes_input && spec.array.is_some() {
+        let message = "the tasks of an array can't share one standard input";
+        let hint = "give them files, `--in`, or rows, `--each-line`";
+        return Err(invalid("takes_input", message, hint));
     }
-    if let Some(length) = spec
-        .fork_server
-        .as_ref()
-        .map(|server| server.group.len())
-        .filter(|length| *length > 64)
-    {
-        return Err(invalid(
-            "fork_server.group",
-            format!("it has {length} bytes"),
-            "give 64 at most",
-        ));
+    Ok(())
+}
+
+/// Refuses a job that has nothing to run: a script, a program or an image.
+fn check_command(spec: &JobSpec) -> Result<(), Refusal> {
+    if !spec.script.is_empty() {
+        return Ok(());
     }
+
+    if spec.command.is_empty() && spec.image.is_none() {
+        let message = "there is neither a command nor a script";
+        return Err(invalid("command", message, "pass a command after `--`"));
+    }
+    if spec.command.first().is_some_and(String::is_empty) {
+        let message = "the command is an empty string";
+        return Err(invalid("command", message, "name a program"));
+    }
+    Ok(())
+}
+
+/// Refuses a spec that is too large to be parsed. Its ranges and dependencies don't count: they are taken out later.
+fn check_size_before_parsing(spec: &JobSpec) -> Result<(), Refusal> {
+    let mut uncounted_bytes = 0;
+    if let Some(array) = &spec.array {
+        let rows_bytes = array.rows.as_ref().map_or(0, |rows| rows.encoded_len());
+        uncounted_bytes += array.encoded_len() - rows_bytes;
+    }
+    for dependency in &spec.after {
+        uncounted_bytes += dependency.encoded_len() + DEPENDENCY_FRAMING_BYTES;
+    }
+
+    let bytes = spec.encoded_len();
+    if bytes > limits::SPEC_BYTES + uncounted_bytes + SPEC_SLACK_BYTES {
+        return Err(too_large(bytes));
+    }
+    Ok(())
+}
+
+/// Validates the fields that the scheduler reads, and copies them into a submission. The ranges, the dependencies and
+/// the hold are moved out of the spec; [`write()`] puts them back.
+fn take_scheduling_fields(
+    spec: &mut JobSpec,
+    effort: &mut Effort,
+) -> Result<JobSubmission, Refusal> {
     let time_limit_ms = time_limit(spec.time_limit.as_ref(), "time_limit")?;
     let queue_time_limit_ms = time_limit(spec.queue_time_limit.as_ref(), "queue_time_limit")?;
     let total_time_limit_ms = time_limit(spec.total_time_limit.as_ref(), "total_time_limit")?;
-    let alternatives = spec
-        .alternatives
-        .iter()
-        .map(|one| resources(Some(*one)))
-        .collect::<Result<Vec<Resources>, Refusal>>()?;
-    spec.alternatives.clone_from(&alternatives);
-    duration_ms(spec.grace.as_ref(), "grace")?;
-    let retry = spec.retry.clone().unwrap_or_default();
-    let min_backoff_ms = duration_ms(retry.min_backoff.as_ref(), "retry.min_backoff")?
-        .unwrap_or(limits::MIN_BACKOFF_MS);
-    let max_backoff_ms = duration_ms(retry.max_backoff.as_ref(), "retry.max_backoff")?
-        .unwrap_or(limits::MAX_BACKOFF_MS.max(min_backoff_ms));
-    if max_backoff_ms < min_backoff_ms {
-        return Err(invalid(
-            "retry.max_backoff",
-            "the longest back-off is below the shortest",
-            "swap the two",
-        ));
+    for alternative in &mut spec.alternatives {
+        *alternative = admit_resources(*alternative)?;
     }
-    let (ranges, is_array) = ranges(&mut spec, effort)?;
+    // The grace is only validated here, and stays in the spec.
+    duration_ms(spec.grace.as_ref(), "grace")?;
+
+    let retry = spec.retry.clone().unwrap_or_default();
+    let backoff_ms = backoff_range_ms(&retry)?;
+
+    let ranges = array::take_ranges(spec, effort)?;
     let after = std::mem::take(&mut spec.after);
     let hold = std::mem::take(&mut spec.hold);
-    let blobs = blobs(&spec);
-    let mut submission = JobSubmission {
+
+    Ok(JobSubmission {
         name: spec.name.clone(),
         queue: spec.queue.clone(),
         labels: spec.labels.clone(),
         priority: spec.priority,
-        resources: Some(asked),
+        resources: spec.resources,
         ranges,
-        is_array,
+        is_array: spec.array.is_some(),
         retries: retry.retries,
-        min_backoff_ms,
-        max_backoff_ms,
+        min_backoff_ms: *backoff_ms.start(),
+        max_backoff_ms: *backoff_ms.end(),
         at_most_once: spec.at_most_once,
         has_checkpoint: spec.checkpoint.is_some(),
         has_webhook: !spec.webhook.is_empty(),
@@ -295,46 +308,33 @@ pub(crate) fn read(
         sequential: spec.sequential,
         has_outputs: !spec.outputs.is_empty(),
         hold,
-        not_before_ms: None,
-        after: after
-            .into_iter()
-            .map(|edge| Dependency {
-                on: Some(On::JobId(edge.job_id)),
-                condition: edge.condition,
-                exit_codes: edge.exit_codes,
-            })
-            .collect(),
-        blobs,
-        alternatives,
-        constraints: spec
-            .constraints
-            .iter()
-            .cloned()
-            .chain(runs_images)
-            .chain(has_mounts)
-            .chain(project::worker_constraint(&spec))
-            .chain(legacy::worker_constraint(&spec))
-            .collect(),
+        after: after.into_iter().map(dependency_on_job).collect(),
+        blobs: files::blobs(spec),
+        alternatives: spec.alternatives.clone(),
+        constraints: spec.constraints.clone(),
         licenses: spec.licenses.clone(),
         time_limit_ms,
         queue_time_limit_ms,
         total_time_limit_ms,
         retry_rules: retry.rules,
         ..JobSubmission::default()
-    };
-    gang::add_settings(
-        &spec,
-        duration_ms(spec.ready_time.as_ref(), "ready_time")?,
-        &mut submission,
-    );
-    let spec = spec.encode_to_vec();
-    if spec.len() > limits::SPEC_BYTES {
-        return Err(too_large(spec.len()));
-    }
-    Ok(JobSubmission {
-        spec: spec.into(),
-        ..submission
     })
+}
+
+fn dependency_on_job(dependency: proto::v1::Dependency) -> Dependency {
+    Dependency {
+        on: Some(On::JobId(dependency.job_id)),
+        condition: dependency.condition,
+        exit_codes: dependency.exit_codes,
+    }
+}
+
+fn encode_within_limit(spec: &JobSpec) -> Result<Bytes, Refusal> {
+    let encoded = spec.encode_to_vec();
+    if encoded.len() > limits::SPEC_BYTES {
+        return Err(too_large(encoded.len()));
+    }
+    Ok(encoded.into())
 }
 
 fn too_large(bytes: usize) -> Refusal {
@@ -352,32 +352,36 @@ fn too_large(bytes: usize) -> Refusal {
 /// The spec as it was submitted, with the resources that hold now.
 pub(crate) fn write(spec: &Bytes, view: &scheduler::JobSubmissionView) -> Option<JobSpec> {
     let mut spec = JobSpec::decode(spec.clone()).ok()?;
-    let terms = &view.terms;
-    if terms.is_array {
+    let settings = &view.terms;
+
+    if settings.is_array {
         spec.array.get_or_insert_default().ranges = view.ranges.clone();
     }
     spec.grant = Bytes::new();
     spec.current_staging = false;
     spec.reveal_reuse();
-    spec.resources = terms.resources;
-    spec.alternatives.clone_from(&terms.alternatives);
+
+    spec.resources = settings.resources;
+    spec.alternatives.clone_from(&settings.alternatives);
     let limit = |limit_ms: u64| (limit_ms > 0).then(|| span(limit_ms));
-    spec.time_limit = limit(terms.time_limit_ms);
-    spec.queue_time_limit = limit(terms.queue_time_limit_ms);
-    spec.total_time_limit = limit(terms.total_time_limit_ms);
-    (spec.priority, spec.max_running, spec.max_failures) =
-        (terms.priority, terms.max_running, terms.max_failures);
-    spec.max_cost_nanos = terms.max_cost_nanos;
+    spec.time_limit = limit(settings.time_limit_ms);
+    spec.queue_time_limit = limit(settings.queue_time_limit_ms);
+    spec.total_time_limit = limit(settings.total_time_limit_ms);
+    spec.priority = settings.priority;
+    spec.max_running = settings.max_running;
+    spec.max_failures = settings.max_failures;
+    spec.max_cost_nanos = settings.max_cost_nanos;
     spec.after = view.after.clone();
     spec.hold = view.held;
     Some(spec)
 }
 
-fn resources(asked: Option<Resources>) -> Result<Resources, Refusal> {
-    let mut resources = asked.unwrap_or_default();
+/// Fills in the default number of CPUs, and refuses amounts beyond the limits.
+fn admit_resources(mut resources: Resources) -> Result<Resources, Refusal> {
     if resources.cpu_milli == 0 {
-        resources.cpu_milli = 1_000;
+        resources.cpu_milli = DEFAULT_CPU_MILLI;
     }
+
     if resources.cpu_milli > limits::CPU_MILLI {
         return Err(invalid(
             "resources.cpu_milli",

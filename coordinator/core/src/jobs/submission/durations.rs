@@ -1,9 +1,12 @@
 //! Converts the durations of the API to milliseconds, and back.
 
-use proto::{internal::Refusal, limits};
+use std::ops::RangeInclusive;
+
+use proto::{internal::Refusal, limits, v1::RetryPolicy};
 
 use crate::refusal::invalid;
 
+/// An optional duration in milliseconds, rounded down. A refusal names `field`.
 pub(crate) fn duration_ms(
     duration: Option<&prost_types::Duration>,
     field: &str,
@@ -11,6 +14,7 @@ pub(crate) fn duration_ms(
     let Some(duration) = duration else {
         return Ok(None);
     };
+
     let negative = duration.seconds < 0 || duration.nanos < 0;
     // The limit is a thousand years, so that no sum of milliseconds overflows.
     if negative || duration.seconds as u64 > limits::TIME_LIMIT_MS / 1_000 {
@@ -20,9 +24,9 @@ pub(crate) fn duration_ms(
             "give e.g. `1h30m`",
         ));
     }
-    Ok(Some(
-        duration.seconds as u64 * 1_000 + duration.nanos as u64 / 1_000_000,
-    ))
+
+    let milliseconds = duration.seconds as u64 * 1_000 + duration.nanos as u64 / 1_000_000;
+    Ok(Some(milliseconds))
 }
 
 /// A time limit in milliseconds; 0 means no limit.
@@ -38,6 +42,20 @@ pub(super) fn time_limit(
         )),
         limit => Ok(limit.unwrap_or_default()),
     }
+}
+
+/// The shortest and the longest wait before a retry, with the defaults filled in.
+pub(super) fn backoff_range_ms(retry: &RetryPolicy) -> Result<RangeInclusive<u64>, Refusal> {
+    let min_ms = duration_ms(retry.min_backoff.as_ref(), "retry.min_backoff")?
+        .unwrap_or(limits::MIN_BACKOFF_MS);
+    let max_ms = duration_ms(retry.max_backoff.as_ref(), "retry.max_backoff")?
+        .unwrap_or(limits::MAX_BACKOFF_MS.max(min_ms));
+
+    if max_ms < min_ms {
+        let message = "the longest back-off is below the shortest";
+        return Err(invalid("retry.max_backoff", message, "swap the two"));
+    }
+    Ok(min_ms..=max_ms)
 }
 
 pub(super) fn span(milliseconds: u64) -> prost_types::Duration {

@@ -8,32 +8,73 @@ use proto::{
     v1::{Checkpoint, Input, JobSpec, LocalFile, Output},
 };
 
-use super::{durations::duration_ms, path::check_path};
+use super::{
+    durations::duration_ms,
+    path::{check_path, check_place},
+};
 use crate::refusal::invalid;
 
-pub(super) fn check_input(input: &Input) -> Result<(), Refusal> {
-    let source = &input.source;
-    let known = source.strip_prefix("s3://").map(|rest| {
-        rest.split_once('/')
-            .is_some_and(|(bucket, _)| !bucket.is_empty())
-    });
-    let known = known.or_else(|| source.strip_prefix("job:").map(|rest| rest.contains('/')));
-    let known = known.or_else(|| proto::web::is_source(source).then_some(true));
-    // A source that begins with a placeholder is checked by the worker, which knows the value.
-    let first = proto::template::placeholders(source).into_iter().next();
-    let known = known.or_else(|| Some(source.starts_with(&format!("{{{}}}", first?))));
-    if known != Some(true) {
-        let message = format!("invalid input source `{source}`");
-        return Err(invalid(
-            "inputs",
-            message,
-            "write s3://bucket/key, s3://bucket/prefix/, job:41/PATH or https://HOST/PATH#sha256=HEX",
-        ));
+const MAX_CHECKPOINT_PATH_BYTES: usize = 255;
+const MIN_CHECKPOINT_INTERVAL_MS: u64 = 1_000;
+const MAX_FORK_SERVER_FILES: usize = 16;
+const MAX_FORK_SERVER_GROUP_BYTES: usize = 64;
+
+/// Checks a job's inputs, outputs, checkpoint and uploaded files. None may be on S3 below `grid_prefix`.
+pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<(), Refusal> {
+    for input in &spec.inputs {
+        check_input(input)?;
+        check_place("inputs", &input.source, grid_prefix)?;
     }
+
+    for output in &spec.outputs {
+        check_output(output)?;
+        // The coordinator itself has chosen the prefix of an output that goes to the grid's place.
+        if !output.to_grid {
+            check_place("outputs", &output.prefix, grid_prefix)?;
+        }
+    }
+
+    if let Some(checkpoint) = &spec.checkpoint {
+        check_checkpoint(checkpoint)?;
+    }
+    for file in &spec.files {
+        check_uploaded_file(file)?;
+    }
+    Ok(())
+}
+
+fn check_input(input: &Input) -> Result<(), Refusal> {
+    if !is_valid_source(&input.source) {
+        let message = format!("invalid input source `{}`", input.source);
+        let hint = "write s3://bucket/key, s3://bucket/prefix/, job:41/PATH or https://HOST/PATH#sha256=HEX";
+        return Err(invalid("inputs", message, hint));
+    }
+
     check_path("inputs", &input.path)
 }
 
-pub(super) fn check_output(output: &Output) -> Result<(), Refusal> {
+/// Whether an input's source names objects on S3, outputs of a job or a URL, or begins with a placeholder.
+fn is_valid_source(source: &str) -> bool {
+    if let Some(bucket_and_key) = source.strip_prefix("s3://") {
+        return bucket_and_key
+            .split_once('/')
+            .is_some_and(|(bucket, _)| !bucket.is_empty());
+    }
+    if let Some(job_and_path) = source.strip_prefix("job:") {
+        return job_and_path.contains('/');
+    }
+    if proto::web::is_source(source) {
+        return true;
+    }
+
+    // A source that begins with a placeholder is checked by the worker, which knows the value.
+    let placeholders = proto::template::placeholders(source);
+    placeholders
+        .first()
+        .is_some_and(|name| source.starts_with(&format!("{{{name}}}")))
+}
+
+fn check_output(output: &Output) -> Result<(), Refusal> {
     let bucket = output
         .prefix
         .strip_prefix("s3://")
@@ -49,47 +90,78 @@ pub(super) fn check_output(output: &Output) -> Result<(), Refusal> {
             "write GLOB=s3://bucket/prefix/",
         ));
     }
+
     check_path("outputs", &output.glob)
 }
 
-pub(super) fn check_checkpoint(checkpoint: &Checkpoint) -> Result<(), Refusal> {
+fn check_checkpoint(checkpoint: &Checkpoint) -> Result<(), Refusal> {
     let path = &checkpoint.path;
     let hint = "name a directory below the task's directory, e.g. `ckpt`; each task has its own";
-    if path.len() > 255 || path.contains(['\0', ':']) || !proto::template::is_fixed(path) {
-        return Err(invalid(
-            "checkpoint",
-            "the path has a placeholder, a `:`, a zero byte, or more than 255 bytes",
-            hint,
-        ));
+
+    let is_too_long = path.len() > MAX_CHECKPOINT_PATH_BYTES;
+    if is_too_long || path.contains(['\0', ':']) || !proto::template::is_fixed(path) {
+        let message = "the path has a placeholder, a `:`, a zero byte, or more than 255 bytes";
+        return Err(invalid("checkpoint", message, hint));
     }
     check_path("checkpoint", path)?;
-    if path.split('/').all(|part| matches!(part, "" | ".")) {
-        return Err(invalid(
-            "checkpoint",
-            "the task's whole directory can't be its checkpoint",
-            hint,
-        ));
+
+    let is_task_directory = path.split('/').all(|part| matches!(part, "" | "."));
+    if is_task_directory {
+        let message = "the task's whole directory can't be its checkpoint";
+        return Err(invalid("checkpoint", message, hint));
     }
-    if duration_ms(checkpoint.interval.as_ref(), "checkpoint")?
-        .is_some_and(|interval_ms| interval_ms < 1_000)
+
+    if let Some(interval_ms) = duration_ms(checkpoint.interval.as_ref(), "checkpoint")?
+        && interval_ms < MIN_CHECKPOINT_INTERVAL_MS
     {
-        return Err(invalid(
-            "checkpoint",
-            "the interval is below a second",
-            "give e.g. `5m`",
-        ));
+        let message = "the interval is below a second";
+        return Err(invalid("checkpoint", message, "give e.g. `5m`"));
     }
     Ok(())
 }
 
-/// A path that the job's fork server names and the job hasn't.
-pub(super) fn missing_of_server(spec: &JobSpec) -> Option<&str> {
-    let wanted = &spec.fork_server.as_ref()?.files;
-    let has = |path: &String| spec.files.iter().any(|file| file.path == *path);
-    match wanted.len() {
-        1..=16 => wanted.iter().find(|path| !has(path)).map(String::as_str),
-        _ => Some(""),
+fn check_uploaded_file(file: &LocalFile) -> Result<(), Refusal> {
+    check_path("files", &file.path)?;
+
+    // A spec that was copied from a job that the caller may not read has sizes, but no hashes.
+    if let Some(blob) = &file.blob
+        && blob.size > 0
+        && blob.chunk_hashes.is_empty()
+    {
+        let message = format!("file `{}` has a size but no content", file.path);
+        let hint = "upload the file, or take it from a job that you may read";
+        return Err(invalid("files", message, hint));
     }
+    Ok(())
+}
+
+/// Checks that a job's fork server, if it has one, names some of the job's uploaded files and a short group.
+pub(super) fn check_fork_server(spec: &JobSpec) -> Result<(), Refusal> {
+    let Some(server) = &spec.fork_server else {
+        return Ok(());
+    };
+
+    if server.files.is_empty() || server.files.len() > MAX_FORK_SERVER_FILES {
+        return Err(not_uploaded(""));
+    }
+    for path in &server.files {
+        let is_uploaded = spec.files.iter().any(|file| file.path == *path);
+        if !is_uploaded {
+            return Err(not_uploaded(path));
+        }
+    }
+
+    if server.group.len() > MAX_FORK_SERVER_GROUP_BYTES {
+        let message = format!("it has {} bytes", server.group.len());
+        return Err(invalid("fork_server.group", message, "give 64 at most"));
+    }
+    Ok(())
+}
+
+fn not_uploaded(path: &str) -> Refusal {
+    let message = format!("it names `{path}`, which isn't among the job's files");
+    let hint = "name 1 to 16 of the files that are uploaded with the job";
+    invalid("fork_server.files", message, hint)
 }
 
 /// Hashes of everything that must live as long as the job.
