@@ -45,56 +45,69 @@ pub(crate) fn take(report: &mut Report) -> Vec<TaskAnswer> {
 /// The newest answers, within [`limits::MAX_ANSWERS_BYTES`].
 #[derive(Debug, Default)]
 pub(crate) struct AnswerCache {
-    held: BTreeMap<(u64, u64, u32), Bytes>,
-    order: VecDeque<(u64, u64, u32)>,
+    held: BTreeMap<AnswerKey, Bytes>,
+    order: VecDeque<AnswerKey>,
     bytes: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct AnswerKey {
+    job: u64,
+    ordinal: u32,
+    attempt: u32,
 }
 
 impl AnswerCache {
     /// Stores the answers whose ends were accepted, now or earlier. `verdicts` lists the report items that were not
     /// simply accepted, sorted by sequence number.
     pub(crate) fn accept(&mut self, answers: Vec<TaskAnswer>, verdicts: &[(u64, Verdict)]) {
-        for TaskAnswer {
-            sequence,
-            attempt,
-            content,
-        } in answers
-        {
-            let verdict = verdicts
-                .binary_search_by_key(&sequence, |(sequence, _)| *sequence)
-                .map(|at| verdicts[at].1);
-            if verdict != Ok(Verdict::Fenced) {
-                self.keep(&attempt, content);
+        for answer in answers {
+            let position =
+                verdicts.binary_search_by_key(&answer.sequence, |(sequence, _)| *sequence);
+            let is_fenced = position.is_ok_and(|position| verdicts[position].1 == Verdict::Fenced);
+
+            if !is_fenced {
+                self.keep(&answer.attempt, answer.content);
             }
         }
     }
 
+    /// Stores an answer, and drops the oldest ones until the cache is within its limit.
     fn keep(&mut self, attempt: &AttemptKey, answer: Bytes) {
-        let key = (attempt.job_id, attempt.ordinal.into(), attempt.attempt);
+        let key = AnswerKey {
+            job: attempt.job_id,
+            ordinal: attempt.ordinal,
+            attempt: attempt.attempt,
+        };
         self.bytes += weight(&answer);
         match self.held.insert(key, answer) {
             // A report that was sent again.
             Some(before) => self.bytes -= weight(&before),
             None => self.order.push_back(key),
         }
+
         while self.bytes > limits::MAX_ANSWERS_BYTES
             && let Some(oldest) = self.order.pop_front()
         {
-            self.bytes -= self
-                .held
-                .remove(&oldest)
-                .map_or(0, |answer| weight(&answer));
+            if let Some(dropped) = self.held.remove(&oldest) {
+                self.bytes -= weight(&dropped);
+            }
         }
     }
 
     /// Attaches stored answers to the ended tasks, `space` bytes at most. Each task comes with its ordinal.
     pub(crate) fn tell(&self, tasks: &mut [(u32, Task)], mut space: usize) {
         for (ordinal, task) in tasks {
-            let ended = task.end_time.is_some();
-            if let Some(answer) = self
-                .held
-                .get(&(task.job_id, (*ordinal).into(), task.attempt))
-                && ended
+            if task.end_time.is_none() {
+                continue;
+            }
+
+            let key = AnswerKey {
+                job: task.job_id,
+                ordinal: *ordinal,
+                attempt: task.attempt,
+            };
+            if let Some(answer) = self.held.get(&key)
                 && answer.len() <= space
             {
                 space -= answer.len();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::{
     internal::Refusal,
     limits,
-    v1::{Ended, JobSpec, Report, report_item::Item},
+    v1::{Ended, JobSpec, Manifest, Report, report_item::Item},
 };
 use scheduler::{Feature, State};
 
@@ -42,13 +42,9 @@ pub(crate) fn check(spec: &JobSpec) -> Result<(), Refusal> {
 /// Clears the fields of a worker's report at which a member of an older release would stop. Where a task with `reuse` has run
 /// without a key, as on a worker of an older release, its end gets a detail that says so.
 pub(crate) fn fit_report(state: &State, session: u64, report: &mut Report) {
-    let mut asked = BTreeMap::new();
-    let asks = |job| {
-        state
-            .spec(job)
-            .and_then(|spec| JobSpec::decode(spec).ok())
-            .is_some_and(|spec| spec.wants_reuse())
-    };
+    // Each job's spec is decoded once at most.
+    let mut reuse_by_job = BTreeMap::new();
+
     for item in &mut report.items {
         let Some(Item::Ended(Ended {
             manifest: Some(manifest),
@@ -58,23 +54,46 @@ pub(crate) fn fit_report(state: &State, session: u64, report: &mut Report) {
         else {
             continue;
         };
-        if state.has(Feature::CompleteOutputs) {
-            manifest.not_reused.truncate(
-                manifest
-                    .not_reused
-                    .floor_char_boundary(limits::DETAIL_BYTES),
-            );
-        } else {
-            (manifest.not_reused, manifest.key_fingerprints) = Default::default();
+        fit_manifest(state, manifest);
+
+        let lacks_key = manifest.entry_count > 0 && manifest.reuse_key.is_empty();
+        if !lacks_key || !state.has(Feature::Reuse) {
+            continue;
         }
-        if !state.has(Feature::Reuse) {
-            (manifest.reuse_key, manifest.reused_job_id) = Default::default();
-        } else if manifest.entry_count > 0
-            && manifest.reuse_key.is_empty()
-            && let Some(key) = item.attempt.filter(|key| state.holds(session, key))
-            && *asked.entry(key.job_id).or_insert_with(|| asks(key.job_id))
+        let Some(attempt) = item.attempt.filter(|key| state.holds(session, key)) else {
+            continue;
+        };
+
+        let job = attempt.job_id;
+        if *reuse_by_job
+            .entry(job)
+            .or_insert_with(|| wants_reuse(state, job))
         {
             NOT_RECORDED.clone_into(detail);
         }
     }
+}
+
+/// Shortens a manifest's explanation, and clears its fields that the grid's rules version doesn't know yet.
+fn fit_manifest(state: &State, manifest: &mut Manifest) {
+    let end = manifest
+        .not_reused
+        .floor_char_boundary(limits::DETAIL_BYTES);
+    manifest.not_reused.truncate(end);
+
+    if !state.has(Feature::CompleteOutputs) {
+        manifest.not_reused.clear();
+        manifest.key_fingerprints.clear();
+    }
+    if !state.has(Feature::Reuse) {
+        manifest.reuse_key.clear();
+        manifest.reused_job_id = 0;
+    }
+}
+
+fn wants_reuse(state: &State, job: u64) -> bool {
+    let Some(encoded) = state.spec(job) else {
+        return false;
+    };
+    JobSpec::decode(encoded).is_ok_and(|spec| spec.wants_reuse())
 }

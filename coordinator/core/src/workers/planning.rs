@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::internal::{
     AssignPublications, Entry, GrantRun, GrantTasks, Preempt, Tick, command::Command,
 };
-use scheduler::Cursor;
+use scheduler::{Cursor, Plan};
 
 use crate::{core::context::Context, limits, raft::proposals::Waiter, workers::locality::Caches};
 
@@ -69,11 +69,15 @@ impl Planning {
         self.not_before_ms = now_ms + limits::DROPPED_PAUSE_MS;
     }
 
-    /// A plan is about to be made, from the cursor on.
+    /// Begins a new pass over all jobs, unless the cursor is in the middle of one.
     fn begin(&mut self) {
-        if !std::mem::replace(&mut self.in_pass, true) {
-            (self.changed_in_pass, self.wake_ms) = (false, None);
+        if self.in_pass {
+            return;
         }
+
+        self.in_pass = true;
+        self.changed_in_pass = false;
+        self.wake_ms = None;
     }
 
     /// Records a plan's result: the cursor for the next plan, whether the pass is finished, and whether the plan
@@ -82,6 +86,77 @@ impl Planning {
         self.cursor = cursor;
         self.in_pass = !finished;
         self.clean = finished && !proposes && !self.changed_in_pass;
+    }
+
+    /// Runs the planner from the cursor on, and proposes its plan. `heard` holds the sessions that may get grants.
+    pub(crate) fn plan(&mut self, context: &mut Context, heard: &BTreeSet<u64>, caches: &Caches) {
+        self.just_granted = false;
+        if !self.may_plan(context, heard) {
+            return;
+        }
+        if self.clean {
+            return self.wake_if_due(context);
+        }
+
+        self.begin();
+        let mut plan = caches.plan(context.state(), heard, &self.cursor, limits::MAX_PLAN_STEPS);
+
+        let proposes =
+            !plan.grants.is_empty() || !plan.gangs.is_empty() || !plan.publications.is_empty();
+        self.planned(std::mem::take(&mut plan.cursor), plan.finished, proposes);
+        self.wake_ms = [self.wake_ms, plan.wake_ms].into_iter().flatten().min();
+
+        self.propose_plan(context, plan);
+    }
+
+    /// Whether the last plan is decided, planning isn't paused, and some session may get grants.
+    fn may_plan(&self, context: &Context, heard: &BTreeSet<u64>) -> bool {
+        self.in_flight == 0 && context.now_ms() >= self.not_before_ms && !heard.is_empty()
+    }
+
+    /// Proposes a `Tick` once time alone may allow more, because the state's time moves only with an entry.
+    fn wake_if_due(&mut self, context: &mut Context) {
+        let is_due = self
+            .wake_ms
+            .is_some_and(|wake_ms| wake_ms <= context.log_ms());
+        if is_due {
+            self.wake_ms = None;
+            self.propose(context, Command::Tick(Tick {}));
+        }
+    }
+
+    /// Proposes the commands of a plan, in the order that [`Plan`] prescribes.
+    fn propose_plan(&mut self, context: &mut Context, plan: Plan) {
+        for gang in plan.gangs {
+            self.granted_tasks += gang.sessions.len() as u64;
+            self.propose(context, Command::GrantGang(gang));
+        }
+
+        if !plan.grants.is_empty() {
+            self.just_granted = true;
+            self.granted_tasks += count_tasks(&plan.grants);
+            let runs = plan.grants;
+            self.propose(context, Command::GrantTasks(GrantTasks { runs }));
+        }
+
+        if plan.preempt != Preempt::default() {
+            self.propose(context, Command::Preempt(plan.preempt));
+        }
+        for command in plan.reservations {
+            self.propose(context, command);
+        }
+
+        if !plan.publications.is_empty() {
+            let assign = AssignPublications {
+                assignments: plan.publications,
+            };
+            self.propose(context, Command::AssignPublications(assign));
+        }
+    }
+
+    fn propose(&mut self, context: &mut Context, command: Command) {
+        self.in_flight += 1;
+        context.propose_urgent(command, Waiter::Plan);
     }
 
     /// Puts a job and its grant into one entry on an idle grid: the waiting commands are applied to a clone of the
@@ -95,18 +170,14 @@ impl Planning {
         caches: &Caches,
     ) {
         let backlog = context.state().backlog();
-        let idle = self.in_flight == 0
-            && context.now_ms() >= self.not_before_ms
-            && backlog.queued_tasks == 0
-            && backlog.unended_jobs <= limits::IDLE_JOBS
-            && !heard.is_empty();
-        let commands = if idle {
-            context.lonely_submits(limits::IDLE_COMMANDS)
-        } else {
-            None
+        let is_idle = backlog.queued_tasks == 0 && backlog.unended_jobs <= limits::IDLE_JOBS;
+        if !is_idle || !self.may_plan(context, heard) {
+            return;
+        }
+        let Some(commands) = context.lonely_submits(limits::IDLE_COMMANDS) else {
+            return;
         };
-        let Some(commands) = commands else { return };
-        let mut next = context.state().clone();
+
         let entry = Entry {
             proposer: 0,
             sequence: 0,
@@ -114,85 +185,29 @@ impl Planning {
             wall_ms: context.wall_ms(),
             commands,
         };
-        next.apply(context.applied_index() + 1, &entry);
-        let plan = caches.plan(&next, heard, &Cursor::default(), limits::IDLE_PLAN_STEPS);
-        if !plan.grants.is_empty() {
-            self.propose_grants(context, plan.grants, Context::propose_last);
-        }
-    }
+        let mut next_state = context.state().clone();
+        next_state.apply(context.applied_index() + 1, &entry);
 
-    fn propose_grants(
-        &mut self,
-        context: &mut Context,
-        runs: Vec<GrantRun>,
-        propose: fn(&mut Context, Command, Waiter),
-    ) {
-        let counts = runs
-            .iter()
-            .filter_map(|run| run.tasks)
-            .map(|tasks| u64::from(tasks.count));
-        self.granted_tasks += counts.sum::<u64>();
-        self.in_flight += 1;
-        propose(
-            context,
-            Command::GrantTasks(GrantTasks { runs }),
-            Waiter::Plan,
+        let plan = caches.plan(
+            &next_state,
+            heard,
+            &Cursor::default(),
+            limits::IDLE_PLAN_STEPS,
         );
-    }
+        if plan.grants.is_empty() {
+            return;
+        }
 
-    /// Proposes grants, when there may be some and the last plan is decided.
-    pub(crate) fn plan(&mut self, context: &mut Context, heard: &BTreeSet<u64>, caches: &Caches) {
-        self.just_granted = false;
-        if self.in_flight > 0 || context.now_ms() < self.not_before_ms || heard.is_empty() {
-            return;
-        }
-        if self.clean {
-            // The state's time moves only with an entry.
-            if self
-                .wake_ms
-                .take_if(|wake_ms| *wake_ms <= context.log_ms())
-                .is_some()
-            {
-                self.in_flight += 1;
-                context.propose_urgent(Command::Tick(Tick {}), Waiter::Plan);
-            }
-            return;
-        }
-        self.begin();
-        let plan = caches.plan(context.state(), heard, &self.cursor, limits::MAX_PLAN_STEPS);
-        let proposes =
-            !plan.grants.is_empty() || !plan.gangs.is_empty() || !plan.publications.is_empty();
-        self.planned(plan.cursor, plan.finished, proposes);
-        self.wake_ms = self.wake_ms.into_iter().chain(plan.wake_ms).min();
-        self.granted_tasks += plan
-            .gangs
-            .iter()
-            .map(|gang| gang.sessions.len() as u64)
-            .sum::<u64>();
-        for command in plan.gangs.into_iter().map(Command::GrantGang) {
-            self.in_flight += 1;
-            context.propose_urgent(command, Waiter::Plan);
-        }
-        if !plan.grants.is_empty() {
-            self.just_granted = true;
-            self.propose_grants(context, plan.grants, Context::propose_urgent);
-        }
-        if plan.preempt != Preempt::default() {
-            self.in_flight += 1;
-            context.propose_urgent(Command::Preempt(plan.preempt), Waiter::Plan);
-        }
-        for command in plan.reservations {
-            self.in_flight += 1;
-            context.propose_urgent(command, Waiter::Plan);
-        }
-        if !plan.publications.is_empty() {
-            self.in_flight += 1;
-            let assign = AssignPublications {
-                assignments: plan.publications,
-            };
-            context.propose_urgent(Command::AssignPublications(assign), Waiter::Plan);
-        }
+        self.granted_tasks += count_tasks(&plan.grants);
+        self.in_flight += 1;
+        let grant = Command::GrantTasks(GrantTasks { runs: plan.grants });
+        context.propose_last(grant, Waiter::Plan);
     }
+}
+
+fn count_tasks(runs: &[GrantRun]) -> u64 {
+    let ranges = runs.iter().filter_map(|run| run.tasks);
+    ranges.map(|range| u64::from(range.count)).sum()
 }
 
 #[cfg(test)]

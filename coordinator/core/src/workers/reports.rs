@@ -1,10 +1,14 @@
 //! Workers' reports of their attempts: a report is proposed as it arrives, and acknowledged once it is applied.
 
+use bytes::Bytes;
 use proto::{
     internal::{WorkerReport, command::Command},
-    v1::{self, Acknowledged, acknowledged, coordinator_message::Message as ToWorker, report_item},
+    v1::{
+        self, Acknowledged, acknowledged, coordinator_message::Message as ToWorker,
+        report_item::Item,
+    },
 };
-use scheduler::{Feature, Outcome, Rejection, Verdict};
+use scheduler::{Feature, Outcome, Rejection, State};
 
 use crate::{
     core::context::Context,
@@ -18,20 +22,24 @@ use crate::{
 
 /// Proposes a report that arrived on the stream `call` of a session.
 pub(super) fn propose(context: &mut Context, call: CallId, session: u64, mut report: v1::Report) {
+    // The tasks' answers are not replicated: they wait here for the report's outcome.
     let answers = answers::take(&mut report);
-    check_proofs(&mut report, context.state().rules_version());
-    reuse::fit_report(context.state(), session, &mut report);
-    let report = WorkerReport {
+
+    let state = context.state();
+    for item in &mut report.items {
+        clear_malformed_hashes(item);
+        fit_to_old_rules(state, item);
+    }
+    reuse::fit_report(state, session, &mut report);
+
+    let command = Command::WorkerReport(WorkerReport {
         session,
         report: Some(report),
-    };
-    context.propose_urgent(
-        Command::WorkerReport(report),
-        Waiter::Report { call, answers },
-    );
+    });
+    context.propose_urgent(command, Waiter::Report { call, answers });
 }
 
-/// A worker's report is decided. `cache` keeps the answers in it whose ends were accepted.
+/// Acknowledges an applied report to its worker, and keeps the answers of the accepted ends in `cache`.
 pub(crate) fn decided(
     context: &mut Context,
     cache: &mut AnswerCache,
@@ -48,47 +56,68 @@ pub(crate) fn decided(
     else {
         return;
     };
+
+    // A report that follows a gap in the sequence was not applied.
     if !gap {
         cache.accept(answers, &verdicts);
     }
-    let verdict = |(sequence, verdict): (u64, Verdict)| acknowledged::Verdict {
-        sequence,
-        outcome: verdict as i32,
+
+    let verdicts = verdicts
+        .into_iter()
+        .map(|(sequence, verdict)| acknowledged::Verdict {
+            sequence,
+            outcome: verdict as i32,
+        });
+    let acknowledged = Acknowledged {
+        sequence: applied_sequence,
+        gap,
+        verdicts: verdicts.collect(),
     };
-    let verdicts = verdicts.into_iter().map(verdict).collect();
-    context.send_worker(
-        call,
-        ToWorker::Acknowledged(Acknowledged {
-            sequence: applied_sequence,
-            gap,
-            verdicts,
-        }),
-    );
+    context.send_worker(call, ToWorker::Acknowledged(acknowledged));
 }
 
-/// Clears log proofs and image digests that have the wrong length, and whatever the rules version doesn't know yet.
-fn check_proofs(report: &mut v1::Report, rules: u32) {
-    for item in &mut report.items {
-        item.item.take_if(|item| {
-            matches!(item, report_item::Item::Ready(_)) && rules < Feature::Gangs.since()
-        });
-        if let Some(report_item::Item::Ended(ended)) = &mut item.item {
-            ended.agent_restarted &= rules >= Feature::TighterStops.since();
+/// Clears a log proof or an image digest that has the wrong length.
+fn clear_malformed_hashes(item: &mut v1::ReportItem) {
+    if let Some(Item::Ended(ended)) = &mut item.item
+        && ended.log_proof.len() != scheduler::limits::LOG_PROOF_BYTES
+    {
+        ended.log_proof.clear();
+    }
+
+    if let Some(digest) = image_digest(item)
+        && digest.len() != size_of::<proto::image::Digest>()
+    {
+        digest.clear();
+    }
+}
+
+/// Clears whatever the grid's rules version doesn't know yet.
+fn fit_to_old_rules(state: &State, item: &mut v1::ReportItem) {
+    if !state.has(Feature::Gangs) && matches!(item.item, Some(Item::Ready(_))) {
+        item.item = None;
+    }
+
+    if let Some(Item::Ended(ended)) = &mut item.item {
+        if !state.has(Feature::TighterStops) {
+            ended.agent_restarted = false;
         }
-        if let Some(report_item::Item::Ended(ended)) = &mut item.item
-            && (rules < Feature::LogProofs.since()
-                || ended.log_proof.len() != scheduler::limits::LOG_PROOF_BYTES)
-        {
+        if !state.has(Feature::LogProofs) {
             ended.log_proof.clear();
         }
-        if let Some(
-            report_item::Item::Started(v1::Started { image_digest, .. })
-            | report_item::Item::Ended(v1::Ended { image_digest, .. }),
-        ) = &mut item.item
-            && (rules < Feature::Images.since()
-                || image_digest.len() != size_of::<proto::image::Digest>())
-        {
-            image_digest.clear();
-        }
+    }
+
+    if !state.has(Feature::Images)
+        && let Some(digest) = image_digest(item)
+    {
+        digest.clear();
+    }
+}
+
+/// The digest of an attempt's image, which both its start and its end report.
+fn image_digest(item: &mut v1::ReportItem) -> Option<&mut Bytes> {
+    match &mut item.item {
+        Some(Item::Started(started)) => Some(&mut started.image_digest),
+        Some(Item::Ended(ended)) => Some(&mut ended.image_digest),
+        _ => None,
     }
 }

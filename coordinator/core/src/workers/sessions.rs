@@ -41,6 +41,8 @@ use crate::{
 const CHECKS: RangeInclusive<u64> = 3..=30;
 /// The number of sessions whose deadlines are checked in a renewal interval, as far as [`CHECKS`] allows.
 const CHECKED_SESSIONS: u64 = 30_000;
+/// The number of the connection that opens a session. Each reconnect has a higher one.
+const FIRST_CONNECTION: u64 = 1;
 /// The drain reason shown for a worker whose machine is being reclaimed.
 const RECLAIM_REASON: &str = "spot reclaim: its machine is being taken back";
 /// The reason given to a worker that asks for a session which its certificate doesn't cover.
@@ -55,7 +57,8 @@ pub(crate) struct Sessions {
     streams: BTreeMap<CallId, Stream>,
     /// The expiry of the certificate of each stream's worker, for display.
     certificates: BTreeMap<CallId, CertificateDetails>,
-    renewals: Vec<(CallId, u64, u64)>,
+    /// The renewals that wait for the next read round.
+    renewals: Vec<Renewal>,
     last_round_ms: u64,
     last_check_ms: u64,
     /// The sessions that are connected and renewed within two periods in this term: no others get grants.
@@ -65,14 +68,25 @@ pub(crate) struct Sessions {
     caches: Caches,
 }
 
+#[derive(Debug)]
+struct Renewal {
+    call: CallId,
+    session: u64,
+    nonce: u64,
+}
+
+/// The leader's state of one session.
 #[derive(Debug, Default)]
 struct Liveness {
     /// The local time at which the session expires unless it is renewed.
     expires_ms: u64,
     /// The time of the session's last renewal in this term, if any.
     renewed_ms: Option<u64>,
+    /// The local time from which the session counts as silent unless it is renewed.
     silent_ms: u64,
+    /// The session's end is proposed.
     expiring: bool,
+    /// The note of the session's silence is proposed.
     noting: bool,
     /// The worker's machine is taken back, and its drain is proposed or in the state.
     reclaiming: bool,
@@ -91,6 +105,55 @@ impl Liveness {
             silent_ms,
             notes,
             ..Self::default()
+        }
+    }
+
+    /// Proposes the leader's notes about the worker, if they differ from those in the state.
+    fn propose_notes(&mut self, context: &mut Context, view: &SessionView) {
+        let state = context.state();
+        if !state.has(Feature::MachineSessions) {
+            return;
+        }
+
+        let mut has_archives = None;
+        let mut has_results = None;
+        if let Some(Attached { build, .. }) = &self.attached {
+            has_archives = state
+                .has(Feature::ArchivesLabel)
+                .then_some(build.has_archives);
+            has_results = state
+                .has(Feature::ResultsLabel)
+                .then_some(build.has_results);
+        }
+
+        if let Some(note) = self
+            .notes
+            .news(view, [has_archives, has_results], context.now_ms())
+        {
+            context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
+        }
+    }
+
+    /// Proposes the end of a session that has expired, or the note that it has fallen silent.
+    fn check_deadlines(&mut self, context: &mut Context, view: &SessionView) {
+        let session = view.id;
+        let now_ms = context.now_ms();
+
+        if now_ms >= self.expires_ms || is_silent_too_long(context, view) {
+            self.expiring = true;
+            let reason = "the worker was not heard of in time".to_owned();
+            let expire = Command::ExpireSession(ExpireSession { session, reason });
+            return context.propose_urgent(expire, Waiter::Expiry(session));
+        }
+
+        let is_silence_noted = view.silent_since_ms.is_some() || self.noting;
+        if now_ms >= self.silent_ms && !is_silence_noted {
+            self.noting = true;
+            let note = NoteSilence {
+                session,
+                silent: true,
+            };
+            context.propose_urgent(Command::NoteSilence(note), Waiter::Nobody);
         }
     }
 }
@@ -119,15 +182,11 @@ impl Build {
     const MAX_CHARS: usize = 64;
 
     fn of(open: &v1::OpenSession) -> Self {
-        let [version, commit] =
-            [&open.version, &open.commit].map(|text| text.chars().take(Self::MAX_CHARS).collect());
-        let [has_archives, has_results] = [proto::archives::LABEL, proto::results::LABEL]
-            .map(|label| open.labels.contains_key(label));
         Self {
-            version,
-            commit,
-            has_archives,
-            has_results,
+            version: open.version.chars().take(Self::MAX_CHARS).collect(),
+            commit: open.commit.chars().take(Self::MAX_CHARS).collect(),
+            has_archives: open.labels.contains_key(proto::archives::LABEL),
+            has_results: open.labels.contains_key(proto::results::LABEL),
         }
     }
 }
@@ -145,15 +204,10 @@ struct CertificateDetails {
 #[derive(Debug)]
 enum Stream {
     /// The stream is open, but its first message has not arrived.
-    New {
-        worker: String,
-        /// The grant in the worker's certificate; `None` for a hand-signed certificate.
-        grant: Option<Box<Grant>>,
-    },
+    New(WorkerIdentity),
     /// A session is being opened or taken up.
     Opening {
-        worker: String,
-        grant: Option<Box<Grant>>,
+        worker: WorkerIdentity,
         resume: Option<v1::open_session::Resume>,
         machine: Option<v1::Machine>,
         build: Build,
@@ -163,22 +217,26 @@ enum Stream {
     },
 }
 
+/// A worker, as its certificate describes it.
+#[derive(Debug, Clone)]
+struct WorkerIdentity {
+    name: String,
+    /// `None` for a hand-signed certificate.
+    grant: Option<Box<Grant>>,
+}
+
 impl Sessions {
     /// Every session of the state gets the time a new leader grants, from now.
     pub(crate) fn of_new_leader(state: &State, now_ms: u64, settings: &Settings) -> Self {
         let expires_ms = now_ms + settings.failover_expiry_ms;
         let silent_ms = now_ms + settings.silent_after_ms;
-        let liveness = |session: &SessionView| {
-            Liveness::new(expires_ms, silent_ms, Notes::noted(session, now_ms))
-        };
-        let liveness = state
-            .sessions()
-            .map(|session| (session.id, liveness(&session)))
-            .collect();
-        Self {
-            liveness,
-            ..Self::default()
+
+        let mut sessions = Self::default();
+        for view in state.sessions() {
+            let liveness = Liveness::new(expires_ms, silent_ms, Notes::noted(&view, now_ms));
+            sessions.liveness.insert(view.id, liveness);
         }
+        sessions
     }
 
     /// The slow stagings that workers have reported for a job, each with its session.
@@ -229,14 +287,15 @@ impl Sessions {
 
     /// Makes sessions that have not renewed for two intervals ineligible for grants.
     fn forget_unheard(&mut self, now_ms: u64, settings: &Settings) {
-        let since_ms =
-            now_ms.saturating_sub(2 * settings.renew_interval_ms + limits::RENEWAL_ROUND_MS);
-        let liveness = &self.liveness;
+        let patience_ms = 2 * settings.renew_interval_ms + limits::RENEWAL_ROUND_MS;
+        let since_ms = now_ms.saturating_sub(patience_ms);
+
         self.heard.retain(|session| {
-            liveness
+            let renewed_ms = self
+                .liveness
                 .get(session)
-                .and_then(|liveness| liveness.renewed_ms)
-                .is_some_and(|renewed| renewed >= since_ms)
+                .and_then(|liveness| liveness.renewed_ms);
+            renewed_ms.is_some_and(|renewed_ms| renewed_ms >= since_ms)
         });
     }
 
@@ -286,19 +345,28 @@ impl Sessions {
             .map(|attached| &attached.build)
     }
 
+    /// Forgets a stream that has ended. Its session lives on, but gets no grants until a stream is attached again.
     pub(crate) fn detach(&mut self, call: CallId) {
         self.certificates.remove(&call);
-        if let Some(Stream::Attached { session }) = self.streams.remove(&call)
-            && let Some(liveness) = self.liveness.get_mut(&session)
-            && liveness
-                .attached
-                .take_if(|attached| attached.call == call)
-                .is_some()
-        {
+        let Some(Stream::Attached { session }) = self.streams.remove(&call) else {
+            return;
+        };
+        let Some(liveness) = self.liveness.get_mut(&session) else {
+            return;
+        };
+
+        // A newer stream may have taken the session over.
+        let is_current = liveness
+            .attached
+            .as_ref()
+            .is_some_and(|attached| attached.call == call);
+        if is_current {
+            liveness.attached = None;
             self.heard.remove(&session);
         }
     }
 
+    /// Restarts a session's deadlines, and makes it eligible for grants if it is connected and its disks aren't full.
     fn renewed(&mut self, session: u64, now_ms: u64, settings: &Settings) {
         let Some(liveness) = self.liveness.get_mut(&session) else {
             return;
@@ -307,184 +375,178 @@ impl Sessions {
         liveness.expires_ms = now_ms + settings.session_expiry_ms;
         liveness.silent_ms = now_ms + settings.silent_after_ms;
         liveness.noting = false;
-        let fit = !liveness.notes.full_disk();
-        self.newly_heard |= liveness.attached.is_some() && fit && self.heard.insert(session);
+
+        let is_eligible = liveness.attached.is_some() && !liveness.notes.full_disk();
+        if is_eligible && self.heard.insert(session) {
+            self.newly_heard = true;
+        }
     }
 
     /// A worker's stream has begun; its first message says what it wants.
-    pub(crate) fn connected(
-        &mut self,
-        CallOrigin { call, caller, .. }: CallOrigin,
-        certificate_expire_s: i64,
-    ) {
-        let shown = CertificateDetails {
+    pub(crate) fn connected(&mut self, origin: CallOrigin, certificate_expire_s: i64) {
+        let CallOrigin { call, caller, .. } = origin;
+
+        let certificate = CertificateDetails {
             expires_s: certificate_expire_s,
             is_renewed: caller.grant.is_some(),
         };
-        self.certificates.insert(call, shown);
-        self.streams.insert(
-            call,
-            Stream::New {
-                worker: caller.name,
-                grant: caller.grant.map(Box::new),
-            },
-        );
+        self.certificates.insert(call, certificate);
+
+        let worker = WorkerIdentity {
+            name: caller.name,
+            grant: caller.grant.map(Box::new),
+        };
+        self.streams.insert(call, Stream::New(worker));
     }
 
-    /// A worker's stream has sent a message that isn't for another part of the core.
+    /// Handles a worker's message that isn't for another part of the core.
     pub(crate) fn message(
         &mut self,
         context: &mut Context,
         call: CallId,
         message: Option<FromWorker>,
     ) {
-        let Some(stream) = self.streams.get(&call) else {
-            return;
-        };
-        match (stream, message) {
-            (Stream::New { worker, grant }, Some(FromWorker::Open(mut open))) => {
+        match self.streams.get(&call) {
+            Some(Stream::New(worker)) => {
                 let worker = worker.clone();
-                let grant = grant.clone();
-                if context.settings().folders.limit() && !open.knows_folders {
-                    let message = "this grid limits the folders of jobs, which this worker's release would ignore";
-                    return context
-                        .finish(call, Err(invalid("version", message, "upgrade the worker")));
-                }
-                if let Some(grant) = &grant {
-                    certified::impose(grant, &mut open);
-                }
-                self.open_stream(context, call, worker, grant, open);
+                self.first_message(context, call, worker, message);
             }
-            (Stream::Attached { session }, Some(FromWorker::Renew(renew))) => {
-                let session = *session;
-                self.renewals.push((call, session, renew.nonce));
-                if let Some(liveness) = self.liveness.get_mut(&session) {
-                    liveness.notes.says_of_its_disks(renew.full_disk);
-                    // A worker with a full disk gets no more grants, even under a rules version without such notes.
-                    if liveness.notes.full_disk() {
-                        self.heard.remove(&session);
-                    }
-                    liveness.staging = staging::heard(renew.staging);
-                    liveness.usage = renew
-                        .usage
-                        .iter()
-                        .take(proto::limits::USAGE_REPORTS)
-                        .copied()
-                        .collect();
-                    self.caches.set(session, &renew.cached_inputs);
-                }
+            Some(&Stream::Attached { session }) => {
+                self.session_message(context, call, session, message)
             }
-            (Stream::Attached { session }, Some(FromWorker::Report(report))) => {
-                reports::propose(context, call, *session, report);
+            // Messages before the session is attached are an older connection's, and are ignored.
+            Some(Stream::Opening { .. }) | None => {}
+        }
+    }
+
+    /// Handles the first message of a stream, which must open a session or resume one.
+    fn first_message(
+        &mut self,
+        context: &mut Context,
+        call: CallId,
+        worker: WorkerIdentity,
+        message: Option<FromWorker>,
+    ) {
+        let Some(FromWorker::Open(mut open)) = message else {
+            let problem = "the first message of a worker's stream must be `open`";
+            let refused = invalid("message", problem, "send OpenSession first");
+            return context.finish(call, Err(refused));
+        };
+        if context.settings().folders.limit() && !open.knows_folders {
+            let problem =
+                "this grid limits the folders of jobs, which this worker's release would ignore";
+            let refused = invalid("version", problem, "upgrade the worker");
+            return context.finish(call, Err(refused));
+        }
+        if let Some(grant) = &worker.grant {
+            certified::impose(grant, &mut open);
+        }
+
+        let resume = open.resume.clone();
+        let machine = open.machine.clone();
+        let build = Build::of(&open);
+        let is_proposed = match &resume {
+            Some(resume) => {
+                propose_resume(context, call, &worker, resume.session, machine.as_ref())
             }
-            (&Stream::Attached { session }, Some(FromWorker::SpotNotice(_))) => {
-                self.reclaimed(context, session)
-            }
-            // Messages before the session is attached are an older connection's, and void. Log data, wants for input
-            // and answers of commands go to other parts of the core.
-            (Stream::Opening { .. }, _)
-            | (
-                Stream::Attached { .. },
-                Some(FromWorker::LogData(_) | FromWorker::WantInput(_) | FromWorker::Exec(_)),
-            ) => {}
-            (Stream::New { .. }, _) => {
-                let message = "the first message of a worker's stream must be `open`";
-                context.finish(
-                    call,
-                    Err(invalid("message", message, "send OpenSession first")),
-                );
-            }
-            (Stream::Attached { .. }, Some(FromWorker::Open(_)) | None) => {
-                let message = "this stream is open already";
-                context.finish(
-                    call,
-                    Err(invalid(
-                        "message",
-                        message,
-                        "send renewals, reports and log data",
-                    )),
-                );
+            None => self.propose_new_session(context, call, &worker, open),
+        };
+
+        if is_proposed {
+            let opening = Stream::Opening {
+                worker,
+                resume,
+                machine,
+                build,
+            };
+            self.streams.insert(call, opening);
+        }
+    }
+
+    /// Handles a message on a stream that is attached to its session.
+    fn session_message(
+        &mut self,
+        context: &mut Context,
+        call: CallId,
+        session: u64,
+        message: Option<FromWorker>,
+    ) {
+        match message {
+            Some(FromWorker::Renew(renew)) => self.queue_renewal(call, session, renew),
+            Some(FromWorker::Report(report)) => reports::propose(context, call, session, report),
+            Some(FromWorker::SpotNotice(_)) => self.reclaimed(context, session),
+            // These go to other parts of the core.
+            Some(FromWorker::LogData(_) | FromWorker::WantInput(_) | FromWorker::Exec(_)) => {}
+            Some(FromWorker::Open(_)) | None => {
+                let hint = "send renewals, reports and log data";
+                let refused = invalid("message", "this stream is open already", hint);
+                context.finish(call, Err(refused));
             }
         }
     }
 
-    fn open_stream(
+    /// Queues a renewal for the next read round, and records what it says about the worker.
+    fn queue_renewal(&mut self, call: CallId, session: u64, renew: v1::Renew) {
+        let nonce = renew.nonce;
+        self.renewals.push(Renewal {
+            call,
+            session,
+            nonce,
+        });
+        let Some(liveness) = self.liveness.get_mut(&session) else {
+            return;
+        };
+
+        liveness.notes.says_of_its_disks(renew.full_disk);
+        // A worker with a full disk gets no more grants, even under a rules version without such notes.
+        if liveness.notes.full_disk() {
+            self.heard.remove(&session);
+        }
+
+        let usage = renew.usage.iter().take(proto::limits::USAGE_REPORTS);
+        liveness.usage = usage.copied().collect();
+        liveness.staging = staging::heard(renew.staging);
+        self.caches.set(session, &renew.cached_inputs);
+    }
+
+    /// Proposes a new session for a worker. Returns false if the worker can't have one; then its stream was ended.
+    fn propose_new_session(
         &mut self,
         context: &mut Context,
         call: CallId,
-        worker: String,
-        grant: Option<Box<Grant>>,
+        worker: &WorkerIdentity,
         open: v1::OpenSession,
-    ) {
-        let resume = open.resume.clone();
-        let machine = open.machine.clone();
-        let build = Build::of(&open);
-        match &resume {
-            None => {
-                let Some(capacity) = open.capacity.filter(|capacity| capacity.cpu_milli > 0) else {
-                    let refused = invalid(
-                        "capacity.cpu_milli",
-                        "a worker needs at least 0.001 cpus",
-                        "set `cpus`",
-                    );
-                    return context.finish(call, Err(refused));
-                };
-                let command = OpenSession {
-                    worker: worker.clone(),
-                    pool: open.pool,
-                    labels: open.labels,
-                    capacity: Some(capacity),
-                    version: open.version,
-                    machine: open
-                        .machine
-                        .filter(|_| context.state().has(Feature::MachineSessions)),
-                    certified: certified::record(context.state(), grant.as_deref()),
-                };
-                let holder = context
-                    .state()
-                    .session_of(&worker)
-                    .and_then(|(session, _)| self.liveness.get_mut(&session));
-                let known = holder.map(|liveness| (&mut liveness.notes, liveness.silent_ms));
-                if let Some(taken) = machines::name_is_taken(context, &command, known) {
-                    return machines::ask_to_wait(context, call, taken);
-                }
-                context.propose_urgent(Command::OpenSession(command), Waiter::OpenSession(call));
-            }
-            Some(resume)
-                if machines::is_elsewhere(
-                    context,
-                    &worker,
-                    resume.session,
-                    open.machine.as_ref(),
-                ) =>
-            {
-                return self.end_stream(context, call, "the session belongs to another machine");
-            }
-            // The entry below would clear the silence of a session that isn't the caller's.
-            Some(resume)
-                if is_foreign(context.state(), resume.session, &worker, grant.as_deref()) =>
-            {
-                return self.end_stream(context, call, FOREIGN_REASON);
-            }
-            Some(resume) => {
-                // The entry is a barrier: when it is applied, everything that an older connection reported is decided.
-                let clear = NoteSilence {
-                    session: resume.session,
-                    silent: false,
-                };
-                context.propose_urgent(Command::NoteSilence(clear), Waiter::Resume(call));
-            }
+    ) -> bool {
+        let Some(capacity) = open.capacity.filter(|capacity| capacity.cpu_milli > 0) else {
+            let problem = "a worker needs at least 0.001 cpus";
+            let refused = invalid("capacity.cpu_milli", problem, "set `cpus`");
+            context.finish(call, Err(refused));
+            return false;
+        };
+
+        let state = context.state();
+        let command = OpenSession {
+            worker: worker.name.clone(),
+            pool: open.pool,
+            labels: open.labels,
+            capacity: Some(capacity),
+            version: open.version,
+            machine: hide_machine_from_old_rules(state, open.machine),
+            certified: certified::record(state, worker.grant.as_deref()),
+        };
+
+        // Another machine may have a session under the same name.
+        let holder = state
+            .session_of(&worker.name)
+            .and_then(|(session, _)| self.liveness.get_mut(&session))
+            .map(|liveness| (&mut liveness.notes, liveness.silent_ms));
+        if let Some(reason) = machines::name_is_taken(context, &command, holder) {
+            machines::ask_to_wait(context, call, reason);
+            return false;
         }
-        self.streams.insert(
-            call,
-            Stream::Opening {
-                worker,
-                grant,
-                resume,
-                machine,
-                build,
-            },
-        );
+
+        context.propose_urgent(Command::OpenSession(command), Waiter::OpenSession(call));
+        true
     }
 
     /// The session that a stream asked for is in the state.
@@ -495,7 +557,9 @@ impl Sessions {
         outcome: Result<Outcome, Rejection>,
     ) {
         match outcome {
-            Ok(Outcome::Session(session)) => self.attach(context, call, session, 1, &[]),
+            Ok(Outcome::Session(session)) => {
+                self.attach(context, call, session, FIRST_CONNECTION, &[])
+            }
             Ok(_) => context.finish(call, Err(refusal::leader_changed())),
             // Two machines asked for the name at once, and the other one has it.
             Err(rejection) if rejection.reason == ErrorReason::NameTaken => {
@@ -514,7 +578,6 @@ impl Sessions {
     ) -> Option<v1::open_session::Resume> {
         let Some(Stream::Opening {
             worker,
-            grant,
             resume: Some(resume),
             ..
         }) = self.streams.get(&call)
@@ -522,34 +585,38 @@ impl Sessions {
             return None;
         };
         let resume = resume.clone();
-        // The session may have been opened after this stream asked for it.
-        let lives = context.state().session(resume.session).is_some()
-            && !is_foreign(context.state(), resume.session, worker, grant.as_deref());
-        let newest = self
-            .liveness
-            .get(&resume.session)
-            .and_then(|liveness| liveness.attached.as_ref())
-            .is_none_or(|attached| attached.connection < resume.connection);
-        if !lives {
-            self.end_stream(context, call, "the session is over");
-            None
-        } else if !newest {
-            self.end_stream_as_old(context, call);
-            None
-        } else {
-            let mine = |key: &&AttemptKey| !context.state().holds(resume.session, key);
-            let unknown: Vec<AttemptKey> = resume
-                .held
-                .iter()
-                .chain(&resume.publishing)
-                .filter(mine)
-                .copied()
-                .collect();
-            self.attach(context, call, resume.session, resume.connection, &unknown);
-            Some(resume)
+        let state = context.state();
+
+        // The owner is checked again, because the session may have been opened after this stream asked for it.
+        if state.session(resume.session).is_none() || is_foreign(state, resume.session, worker) {
+            end_stream(context, call, "the session is over");
+            return None;
         }
+        if !self.is_newest_connection(resume.session, resume.connection) {
+            end_replaced_stream(context, call);
+            return None;
+        }
+
+        let claimed = resume.held.iter().chain(&resume.publishing);
+        let unknown: Vec<AttemptKey> = claimed
+            .filter(|key| !state.holds(resume.session, key))
+            .copied()
+            .collect();
+        self.attach(context, call, resume.session, resume.connection, &unknown);
+        Some(resume)
     }
 
+    /// Whether this connection is newer than the one that the session has now, if it has one.
+    fn is_newest_connection(&self, session: u64, connection: u64) -> bool {
+        let attached = self
+            .liveness
+            .get(&session)
+            .and_then(|liveness| liveness.attached.as_ref());
+        attached.is_none_or(|attached| attached.connection < connection)
+    }
+
+    /// Makes a stream the connection of its session, ends the one before it, and tells the worker that the session is
+    /// open. `unknown` lists the attempts that the worker claims and the session doesn't hold.
     fn attach(
         &mut self,
         context: &mut Context,
@@ -561,68 +628,36 @@ impl Sessions {
         if !context.calls().contains(call) {
             return;
         }
-        let (Some(view), Some(liveness)) = (
-            context.state().session(session),
-            self.liveness.get_mut(&session),
-        ) else {
-            return self.end_stream(context, call, "the session is over");
+        let Some(view) = context.state().session(session) else {
+            return end_stream(context, call, "the session is over");
         };
-        let opened = SessionOpened {
-            session,
+        let Some(liveness) = self.liveness.get_mut(&session) else {
+            return end_stream(context, call, "the session is over");
+        };
+
+        let mut attached = Attached {
+            call,
             connection,
-            renew_interval_ms: context.settings().renew_interval_ms,
-            lifetime_ms: context.settings().session_lifetime_ms,
-            applied_sequence: view.applied_sequence,
-            cluster_id: context.settings().cluster_id.clone(),
-            worker: view.worker,
-            grid_prefix: context.settings().grid_prefix.clone(),
-            unknown: unknown.to_vec(),
-            limits_folders: context.settings().folders.limit(),
-            has_data_role: context.settings().folders.has_role,
+            sent: SentSpecs::default(),
+            build: Build::default(),
         };
-        let (mut build, mut release) = Default::default();
-        if let Some(Stream::Opening {
-            machine,
-            build: own,
-            ..
-        }) = self.streams.insert(call, Stream::Attached { session })
-        {
-            (release, build) = (WorkerRelease::of(&own.version, machine.is_some()), own);
+        let opening = self.streams.insert(call, Stream::Attached { session });
+        if let Some(Stream::Opening { machine, build, .. }) = opening {
+            let release = WorkerRelease::of(&build.version, machine.is_some());
+            attached.sent = SentSpecs::new(release);
+            attached.build = build;
             liveness.notes.attached(machine);
         }
-        let older = liveness.attached.replace(Attached {
-            call,
-            connection,
-            sent: SentSpecs::new(release),
-            build,
-        });
+        let replaced = liveness.attached.replace(attached);
+
         self.renewed(session, context.now_ms(), context.settings());
-        if let Some(older) = older {
-            self.end_stream_as_old(context, older.call);
-        }
         self.newly_heard = true;
+        if let Some(replaced) = replaced {
+            end_replaced_stream(context, replaced.call);
+        }
+
+        let opened = session_opened(context.settings(), view, connection, unknown);
         context.send_worker(call, ToWorker::Opened(opened));
-    }
-
-    fn end_stream_as_old(&mut self, context: &mut Context, call: CallId) {
-        let refused = refusal::refusal(
-            refusal::Code::FailedPrecondition,
-            ErrorReason::OldConnection,
-            "a newer connection took over",
-            "",
-        );
-        context.finish(call, Err(refused));
-    }
-
-    fn end_stream(&mut self, context: &mut Context, call: CallId, reason: &str) {
-        context.send_worker(
-            call,
-            ToWorker::Ended(SessionEnded {
-                reason: reason.to_owned(),
-                wait_ms: 0,
-            }),
-        );
-        context.finish(call, Ok(()));
     }
 
     /// An entry ended a session.
@@ -631,10 +666,12 @@ impl Sessions {
         self.caches.set(session, &[]);
         self.heard.remove(&session);
         if let Some(attached) = liveness.and_then(|liveness| liveness.attached) {
-            self.end_stream(context, attached.call, reason);
+            end_stream(context, attached.call, reason);
         }
     }
 
+    /// Answers a renewal whose read round has confirmed leadership, unless the session's end is proposed. A silent
+    /// session is answered later, by [`Self::silence_cleared`].
     pub(crate) fn answer_renewal(
         &mut self,
         context: &mut Context,
@@ -646,28 +683,22 @@ impl Sessions {
             return;
         }
         let Some(view) = context.state().session(session) else {
-            return self.end_stream(context, call, "the session is over");
+            return end_stream(context, call, "the session is over");
         };
-        if self
-            .liveness
-            .get(&session)
-            .is_none_or(|liveness| liveness.expiring)
-        {
+        let Some(liveness) = self.liveness.get(&session) else {
+            return;
+        };
+        if liveness.expiring {
             return;
         }
+
         if view.silent_since_ms.is_some() {
-            let clear = NoteSilence {
+            let waiter = Waiter::Renewal {
+                call,
                 session,
-                silent: false,
+                nonce,
             };
-            context.propose_urgent(
-                Command::NoteSilence(clear),
-                Waiter::Renewal {
-                    call,
-                    session,
-                    nonce,
-                },
-            );
+            context.propose_urgent(clear_silence(session), waiter);
         } else {
             self.renew(context, call, session, nonce);
         }
@@ -693,70 +724,33 @@ impl Sessions {
 
     /// Proposes the due notes of silence and ends of sessions, and adds renewals to the next read round.
     pub(crate) fn tick(&mut self, context: &mut Context) {
-        let now_ms = context.now_ms();
-        let log_ms = context.log_ms();
         self.begin_renewal_round(context);
-        let checks = (CHECKED_SESSIONS / self.liveness.len().max(1) as u64)
-            .clamp(*CHECKS.start(), *CHECKS.end());
-        if now_ms
-            < self.last_check_ms
-                + limits::RENEWAL_ROUND_MS.max(context.settings().renew_interval_ms / checks)
-        {
+
+        let now_ms = context.now_ms();
+        if now_ms < self.last_check_ms + self.check_interval_ms(context.settings()) {
             return;
         }
         self.last_check_ms = now_ms;
         self.forget_unheard(now_ms, context.settings());
-        // A session noted as silent has had no renewal since, so its timeout keeps running across leader changes.
-        let grace_ms = context
-            .settings()
-            .session_expiry_ms
-            .saturating_sub(context.settings().silent_after_ms);
-        let notes = context.state().has(Feature::MachineSessions);
+
         for (session, liveness) in &mut self.liveness {
-            let Some(view) = context
-                .state()
-                .session(*session)
-                .filter(|_| !liveness.expiring)
-            else {
+            if liveness.expiring {
+                continue;
+            }
+            let Some(view) = context.state().session(*session) else {
                 continue;
             };
-            let build = |feature| {
-                Some(
-                    &liveness
-                        .attached
-                        .as_ref()
-                        .filter(|_| context.state().has(feature))?
-                        .build,
-                )
-            };
-            let archives = build(Feature::ArchivesLabel).map(|build| build.has_archives);
-            let results = build(Feature::ResultsLabel).map(|build| build.has_results);
-            if notes && let Some(note) = liveness.notes.news(&view, [archives, results], now_ms) {
-                context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
-            }
-            let noted_too_long = view
-                .silent_since_ms
-                .is_some_and(|since| log_ms >= since + grace_ms);
-            if now_ms >= liveness.expires_ms || noted_too_long {
-                liveness.expiring = true;
-                let reason = "the worker was not heard of in time".to_owned();
-                let expire = Command::ExpireSession(ExpireSession {
-                    session: *session,
-                    reason,
-                });
-                context.propose_urgent(expire, Waiter::Expiry(*session));
-            } else if now_ms >= liveness.silent_ms
-                && view.silent_since_ms.is_none()
-                && !liveness.noting
-            {
-                liveness.noting = true;
-                let note = Command::NoteSilence(NoteSilence {
-                    session: *session,
-                    silent: true,
-                });
-                context.propose_urgent(note, Waiter::Nobody);
-            }
+
+            liveness.propose_notes(context, &view);
+            liveness.check_deadlines(context, &view);
         }
+    }
+
+    /// The time between two checks of all sessions' deadlines. It grows with the number of sessions.
+    fn check_interval_ms(&self, settings: &Settings) -> u64 {
+        let sessions = self.liveness.len().max(1) as u64;
+        let checks = (CHECKED_SESSIONS / sessions).clamp(*CHECKS.start(), *CHECKS.end());
+        limits::RENEWAL_ROUND_MS.max(settings.renew_interval_ms / checks)
     }
 
     /// Handles a dropped expiry proposal: the session may still renew, or a later proposal ends it.
@@ -769,22 +763,24 @@ impl Sessions {
     /// Drains a worker that reports the reclaim of its machine. The worker repeats the report, so a leader only needs
     /// to remember that it has proposed the drain.
     fn reclaimed(&mut self, context: &mut Context, session: u64) {
-        let (Some(view), Some(liveness)) = (
-            context.state().session(session),
-            self.liveness.get_mut(&session),
-        ) else {
+        let Some(view) = context.state().session(session) else {
             return;
         };
-        if !std::mem::replace(&mut liveness.reclaiming, true) {
-            let reason = RECLAIM_REASON.to_owned();
-            let drain = DrainWorker {
-                request: None,
-                worker: view.worker,
-                reason,
-                session,
-            };
-            context.propose_urgent(Command::DrainWorker(drain), Waiter::Reclaim(session));
+        let Some(liveness) = self.liveness.get_mut(&session) else {
+            return;
+        };
+        if liveness.reclaiming {
+            return;
         }
+
+        liveness.reclaiming = true;
+        let drain = DrainWorker {
+            request: None,
+            worker: view.worker,
+            reason: RECLAIM_REASON.to_owned(),
+            session,
+        };
+        context.propose_urgent(Command::DrainWorker(drain), Waiter::Reclaim(session));
     }
 
     /// The entry that was to drain a session will never be applied: the next repeat proposes it again.
@@ -794,24 +790,123 @@ impl Sessions {
         }
     }
 
+    /// Adds the waiting renewals to the next read round, at most once in [`limits::RENEWAL_ROUND_MS`].
     fn begin_renewal_round(&mut self, context: &mut Context) {
-        let due = context.now_ms() >= self.last_round_ms + limits::RENEWAL_ROUND_MS;
-        if due && !self.renewals.is_empty() {
-            self.last_round_ms = context.now_ms();
-            for (call, session, nonce) in std::mem::take(&mut self.renewals) {
-                context.read(Reader::Renewal {
-                    call,
-                    session,
-                    nonce,
-                });
-            }
+        let is_due = context.now_ms() >= self.last_round_ms + limits::RENEWAL_ROUND_MS;
+        if !is_due || self.renewals.is_empty() {
+            return;
+        }
+
+        self.last_round_ms = context.now_ms();
+        for renewal in std::mem::take(&mut self.renewals) {
+            context.read(Reader::Renewal {
+                call: renewal.call,
+                session: renewal.session,
+                nonce: renewal.nonce,
+            });
         }
     }
 }
 
+/// Proposes the entry after which a worker may resume its session. Returns false if the session isn't this worker's;
+/// then its stream was ended.
+fn propose_resume(
+    context: &mut Context,
+    call: CallId,
+    worker: &WorkerIdentity,
+    session: u64,
+    machine: Option<&v1::Machine>,
+) -> bool {
+    if machines::is_elsewhere(context, &worker.name, session, machine) {
+        end_stream(context, call, "the session belongs to another machine");
+        return false;
+    }
+    // The entry below would clear the silence of a session that isn't the caller's.
+    if is_foreign(context.state(), session, worker) {
+        end_stream(context, call, FOREIGN_REASON);
+        return false;
+    }
+
+    // The entry is a barrier: when it is applied, everything that an older connection reported is decided.
+    context.propose_urgent(clear_silence(session), Waiter::Resume(call));
+    true
+}
+
 /// Whether a session lives, and is not for the worker of this name and grant.
-fn is_foreign(state: &State, session: u64, worker: &str, grant: Option<&Grant>) -> bool {
-    state
-        .session(session)
-        .is_some_and(|view| view.worker != worker || !certified::covers(state, grant, session))
+fn is_foreign(state: &State, session: u64, worker: &WorkerIdentity) -> bool {
+    let Some(view) = state.session(session) else {
+        return false;
+    };
+    view.worker != worker.name || !certified::covers(state, worker.grant.as_deref(), session)
+}
+
+fn hide_machine_from_old_rules(state: &State, machine: Option<v1::Machine>) -> Option<v1::Machine> {
+    if state.has(Feature::MachineSessions) {
+        machine
+    } else {
+        None
+    }
+}
+
+fn clear_silence(session: u64) -> Command {
+    Command::NoteSilence(NoteSilence {
+        session,
+        silent: false,
+    })
+}
+
+/// Whether a session that is noted as silent has used up the rest of its timeout. It has had no renewal since the note,
+/// so this is measured in log time, which keeps running across changes of leader.
+fn is_silent_too_long(context: &Context, view: &SessionView) -> bool {
+    let Some(silent_since_ms) = view.silent_since_ms else {
+        return false;
+    };
+
+    let settings = context.settings();
+    let grace_ms = settings
+        .session_expiry_ms
+        .saturating_sub(settings.silent_after_ms);
+    context.log_ms() >= silent_since_ms + grace_ms
+}
+
+fn session_opened(
+    settings: &Settings,
+    view: SessionView,
+    connection: u64,
+    unknown: &[AttemptKey],
+) -> SessionOpened {
+    SessionOpened {
+        session: view.id,
+        connection,
+        renew_interval_ms: settings.renew_interval_ms,
+        lifetime_ms: settings.session_lifetime_ms,
+        applied_sequence: view.applied_sequence,
+        cluster_id: settings.cluster_id.clone(),
+        worker: view.worker,
+        grid_prefix: settings.grid_prefix.clone(),
+        unknown: unknown.to_vec(),
+        limits_folders: settings.folders.limit(),
+        has_data_role: settings.folders.has_role,
+    }
+}
+
+/// Tells a worker why it has no session, and ends its stream.
+fn end_stream(context: &mut Context, call: CallId, reason: &str) {
+    let ended = SessionEnded {
+        reason: reason.to_owned(),
+        wait_ms: 0,
+    };
+    context.send_worker(call, ToWorker::Ended(ended));
+    context.finish(call, Ok(()));
+}
+
+/// Ends a stream whose session lives on with a newer connection.
+fn end_replaced_stream(context: &mut Context, call: CallId) {
+    let refused = refusal::refusal(
+        refusal::Code::FailedPrecondition,
+        ErrorReason::OldConnection,
+        "a newer connection took over",
+        "",
+    );
+    context.finish(call, Err(refused));
 }

@@ -16,9 +16,14 @@ use crate::{
 /// Decoded specs of jobs that are being granted, within [`limits::MAX_CACHED_SPEC_BYTES`].
 #[derive(Debug, Default)]
 pub(crate) struct Specs {
-    /// The specs, by job and revision.
-    jobs: BTreeMap<(u64, u32), Spec>,
+    jobs: BTreeMap<SpecKey, Spec>,
     bytes: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SpecKey {
+    job: u64,
+    revision: u32,
 }
 
 /// One revision of a job's spec.
@@ -36,24 +41,33 @@ impl Specs {
         self.of_revision(state, job, state.current_revision(job))
     }
 
+    /// One revision of a job's spec, from the cache or else decoded from the state.
     pub(super) fn of_revision(
         &mut self,
         state: &State,
         job: u64,
         revision: u32,
     ) -> Option<&mut Spec> {
-        if !self.jobs.contains_key(&(job, revision)) {
+        let key = SpecKey { job, revision };
+        if !self.jobs.contains_key(&key) {
             let spec = Spec::read(state, job, revision)?;
-            self.bytes += spec.bytes();
-            // The oldest job is evicted first: it is the most likely to have had all its grants.
-            while self.bytes > limits::MAX_CACHED_SPEC_BYTES
-                && let Some((_, oldest)) = self.jobs.pop_first()
-            {
-                self.bytes -= oldest.bytes();
-            }
-            self.jobs.insert((job, revision), spec);
+            self.insert(key, spec);
         }
-        self.jobs.get_mut(&(job, revision))
+
+        self.jobs.get_mut(&key)
+    }
+
+    fn insert(&mut self, key: SpecKey, spec: Spec) {
+        self.bytes += spec.bytes();
+
+        // The oldest job is evicted first: it is the most likely to have had all its grants.
+        while self.bytes > limits::MAX_CACHED_SPEC_BYTES
+            && let Some((_, oldest)) = self.jobs.pop_first()
+        {
+            self.bytes -= oldest.bytes();
+        }
+
+        self.jobs.insert(key, spec);
     }
 
     /// Whether tasks of one job have outputs of another as inputs.
@@ -89,14 +103,16 @@ impl Spec {
         let encoded = state.spec_of_revision(job, revision)?;
         let length = encoded.len();
         let legacy_syntax = state.has_legacy_syntax(job, encoded);
+
         let mut spec = JobSpec::decode(encoded).ok()?;
         steps::resolve(&mut spec, job);
         // The next leader may be of an older release, which ends the stream of a worker that asks for input.
         spec.takes_input &= state.has(Feature::MachineSessions);
         // The worker gets its own row with each grant; the whole table it has no use for.
         let rows = spec.array.take().and_then(|array| array.rows);
+
         let owner = state.submission(job)?.terms.owner;
-        let job = GrantedJob {
+        let granted = GrantedJob {
             job_id: job,
             spec: Some(spec),
             resources: None,
@@ -106,7 +122,7 @@ impl Spec {
             revision,
         };
         Some(Self {
-            job,
+            job: granted,
             rows,
             reader: RowReader::default(),
             length,
@@ -116,16 +132,16 @@ impl Spec {
     /// The job in a syntax that a worker of this release reads correctly.
     pub(super) fn for_worker(&self, release: WorkerRelease) -> GrantedJob {
         let mut job = self.job.clone();
-        if let Some(spec) = job
-            .spec
-            .as_mut()
-            .filter(|spec| spec.current_staging && release != WorkerRelease::Current)
-        {
+        let Some(spec) = &mut job.spec else {
+            return job;
+        };
+
+        if spec.current_staging && release != WorkerRelease::Current {
             super::old_outputs::spell_out_directories(spec);
         }
-        match (&mut job.spec, release, job.legacy_syntax) {
-            (Some(spec), WorkerRelease::First, false) => legacy::to_legacy_syntax(spec),
-            (Some(spec), WorkerRelease::Second, true) => legacy::to_current_syntax(spec),
+        match release {
+            WorkerRelease::First if !job.legacy_syntax => legacy::to_legacy_syntax(spec),
+            WorkerRelease::Second if job.legacy_syntax => legacy::to_current_syntax(spec),
             _ => {}
         }
         job
