@@ -38,7 +38,7 @@ type ByLabel = BTreeMap<String, BTreeMap<String, BTreeSet<CallId>>>;
 /// The recent changes, and the watches that are fed from them.
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
-    recent: VecDeque<(u64, Change)>,
+    recent: VecDeque<RecentChange>,
     /// Every change above this index is in `recent`.
     complete_above: u64,
     /// Highest index that was noted.
@@ -50,6 +50,13 @@ pub(crate) struct Watches {
     by_owner: BTreeSet<CallId>,
     /// The number of jobs and labels that each caller's watches name.
     by_caller: BTreeMap<Arc<str>, usize>,
+}
+
+/// A change, and the index of the entry that made it.
+#[derive(Debug)]
+struct RecentChange {
+    index: u64,
+    change: Change,
 }
 
 /// Watching tasks needs the right to read, because their ends carry their output.
@@ -70,7 +77,7 @@ pub(crate) fn permission_for(request: &WatchJobsRequest) -> Permission {
     }
 }
 
-/// The jobs that a watch request selects.
+/// The jobs that a watch request selects: by their numbers, or else by labels and owners.
 fn scope_of(
     request: &WatchJobsRequest,
     caller: &str,
@@ -78,24 +85,21 @@ fn scope_of(
 ) -> Result<WatchScope, Refusal> {
     let jobs = request.job_ids.len();
     let labels = request.labels.len();
-    if labels == 0 && request.owners() == Owners::Unspecified {
-        if !(1..=limits::WATCHED_JOBS).contains(&jobs) {
+
+    let is_by_number = labels == 0 && request.owners() == Owners::Unspecified;
+    if is_by_number {
+        if jobs == 0 || jobs > limits::WATCHED_JOBS {
             let message = format!("{jobs} jobs in one watch, 1 to {}", limits::WATCHED_JOBS);
-            return Err(invalid(
-                "job_ids",
-                message,
-                "open several watches, or watch by labels",
-            ));
+            let hint = "open several watches, or watch by labels";
+            return Err(invalid("job_ids", message, hint));
         }
         return Ok(WatchScope::Jobs(request.job_ids.iter().copied().collect()));
     }
+
     if jobs > 0 {
         let field = if labels > 0 { "labels" } else { "owners" };
-        return Err(invalid(
-            field,
-            format!("jobs are watched by their numbers or by {field}"),
-            "open two watches",
-        ));
+        let message = format!("jobs are watched by their numbers or by {field}");
+        return Err(invalid(field, message, "open two watches"));
     }
     if labels > limits::MAX_WATCHED_LABELS {
         let message = format!(
@@ -104,6 +108,7 @@ fn scope_of(
         );
         return Err(invalid("labels", message, "leave some out"));
     }
+
     let sight = match request.owners() {
         Owners::Caller => Some(Visibility {
             owner: caller.to_owned(),
@@ -111,10 +116,10 @@ fn scope_of(
         }),
         Owners::Everyone | Owners::Unspecified => rights.sight(action_of(request)),
     };
-    Ok(WatchScope::Labels(
-        request.labels.clone().into_iter().collect(),
+    Ok(WatchScope::Labels {
+        labels: request.labels.clone().into_iter().collect(),
         sight,
-    ))
+    })
 }
 
 fn patience_ms(request: &WatchJobsRequest) -> Result<u64, Refusal> {
@@ -129,6 +134,11 @@ fn patience_ms(request: &WatchJobsRequest) -> Result<u64, Refusal> {
     Ok(patience)
 }
 
+/// Whether `total` pending changes of all watches, and `most` of one watch, are within the limits.
+fn is_within_pending_limits(total: usize, most: usize) -> bool {
+    total <= limits::MAX_PENDING_CHANGES && most <= limits::MAX_PENDING_CHANGES_PER_WATCH
+}
+
 impl Watches {
     /// Starts with no record of the changes up to `index`.
     pub(crate) fn beginning(index: u64) -> Self {
@@ -139,55 +149,58 @@ impl Watches {
         }
     }
 
-    /// Notes what an entry changed; `state` has it applied.
+    /// Records the changes of an entry, and adds each to the watches that cover it. `state` has the entry applied.
     pub(crate) fn note(&mut self, index: u64, events: &[Event], state: &State, now_ms: u64) {
         self.noted = index;
+
         for event in events {
             let change = match event {
                 Event::JobChanged { job, .. } => Change::Job(*job),
                 Event::TasksChanged { job, tasks, .. } => Change::Tasks(*job, *tasks),
                 _ => continue,
             };
-            self.recent.push_back((index, change));
-            for call in self.by_job.get(&change.job()).into_iter().flatten() {
-                if let Some(watcher) = self.watchers.get_mut(call) {
-                    watcher.note(change, state, now_ms);
-                }
-            }
-            if !self.by_label.is_empty() {
-                self.note_by_label(change, state, now_ms);
-            }
-            if !self.by_owner.is_empty() {
-                self.note_by_owner(change, state, now_ms);
-            }
+            self.recent.push_back(RecentChange { index, change });
+
+            self.note_by_job(change, state, now_ms);
+            self.note_by_label(change, state, now_ms);
+            self.note_by_owner(change, state, now_ms);
         }
+
         while self.recent.len() > limits::MAX_RECENT_CHANGES
-            && let Some((index, _)) = self.recent.pop_front()
+            && let Some(oldest) = self.recent.pop_front()
         {
-            self.complete_above = index;
+            self.complete_above = oldest.index;
+        }
+    }
+
+    fn note_by_job(&mut self, change: Change, state: &State, now_ms: u64) {
+        let Some(calls) = self.by_job.get(&change.job()) else {
+            return;
+        };
+
+        for call in calls {
+            if let Some(watcher) = self.watchers.get_mut(call) {
+                watcher.note(change, state, now_ms);
+            }
         }
     }
 
     fn note_by_label(&mut self, change: Change, state: &State, now_ms: u64) {
+        if self.by_label.is_empty() {
+            return;
+        }
         let Some(labels) = state.labels(change.job()) else {
             // The job moved to the history in the entry that changed it, and its labels with it: any watch may be concerned.
-            let all = self.by_label.values().flat_map(BTreeMap::values).flatten();
-            all.for_each(|call| {
-                _ = self
-                    .watchers
-                    .get_mut(call)
-                    .map(|watcher| watcher.schedule_reset(now_ms))
-            });
-            return;
+            return self.reset_watches_by_label(now_ms);
         };
+
         for (name, value) in labels {
-            for call in self
-                .by_label
-                .get(name)
-                .and_then(|values| values.get(value))
-                .into_iter()
-                .flatten()
-            {
+            let Some(calls) = self.by_label.get(name).and_then(|values| values.get(value)) else {
+                continue;
+            };
+
+            // The index knows only a watch's first label, so its whole scope is checked.
+            for call in calls {
                 if let Some(watcher) = self.watchers.get_mut(call)
                     && watcher.scope().includes(change.job(), state)
                 {
@@ -197,17 +210,32 @@ impl Watches {
         }
     }
 
+    fn reset_watches_by_label(&mut self, now_ms: u64) {
+        for call in self.by_label.values().flat_map(BTreeMap::values).flatten() {
+            if let Some(watcher) = self.watchers.get_mut(call) {
+                watcher.schedule_reset(now_ms);
+            }
+        }
+    }
+
     fn note_by_owner(&mut self, change: Change, state: &State, now_ms: u64) {
+        if self.by_owner.is_empty() {
+            return;
+        }
         let whose = state.whose(change.job());
+
         for call in &self.by_owner {
             let Some(watcher) = self.watchers.get_mut(call) else {
                 continue;
             };
-            match (watcher.scope(), whose) {
-                (_, None) => watcher.schedule_reset(now_ms),
-                (WatchScope::Labels(_, Some(sight)), Some((owner, queue)))
-                    if !sight.includes(owner, queue) => {}
-                _ => watcher.note(change, state, now_ms),
+            let Some((owner, queue)) = whose else {
+                // The job has left the state, and its owner with it: any watch may be concerned.
+                watcher.schedule_reset(now_ms);
+                continue;
+            };
+
+            if watcher.scope().may_see(owner, queue) {
+                watcher.note(change, state, now_ms);
             }
         }
     }
@@ -231,26 +259,26 @@ impl Watches {
         ))
     }
 
+    /// Registers a watch: it counts against its caller's share, and is indexed by its jobs, first label or owners.
     fn add(&mut self, call: CallId, watcher: Watcher) {
         *self.by_caller.entry(watcher.caller().clone()).or_default() += watcher.scope().size();
+
         match watcher.scope() {
-            WatchScope::Jobs(jobs) => jobs
-                .iter()
-                .for_each(|job| _ = self.by_job.entry(*job).or_default().insert(call)),
-            WatchScope::Labels(labels, _) => {
+            WatchScope::Jobs(jobs) => {
+                for job in jobs {
+                    self.by_job.entry(*job).or_default().insert(call);
+                }
+            }
+            WatchScope::Labels { labels, .. } => {
                 if let Some((name, value)) = labels.first_key_value() {
-                    let calls = self
-                        .by_label
-                        .entry(name.clone())
-                        .or_default()
-                        .entry(value.clone())
-                        .or_default();
-                    calls.insert(call);
+                    let values = self.by_label.entry(name.clone()).or_default();
+                    values.entry(value.clone()).or_default().insert(call);
                 } else {
                     self.by_owner.insert(call);
                 }
             }
         }
+
         self.watchers.insert(call, watcher);
     }
 
@@ -258,31 +286,34 @@ impl Watches {
         self.watchers.len()
     }
 
+    /// Undoes [`Self::add`], if the call is a watch.
     pub(crate) fn remove(&mut self, call: CallId) {
         let Some(watcher) = self.watchers.remove(&call) else {
             return;
         };
+
         if let Some(watched) = self.by_caller.get_mut(watcher.caller()) {
             *watched -= watcher.scope().size();
             if *watched == 0 {
                 self.by_caller.remove(watcher.caller());
             }
         }
+
         match watcher.scope() {
-            WatchScope::Jobs(jobs) => jobs
-                .iter()
-                .for_each(|job| leave(&mut self.by_job, job, call)),
-            WatchScope::Labels(labels, _) => {
+            WatchScope::Jobs(jobs) => {
+                for job in jobs {
+                    leave(&mut self.by_job, job, call);
+                }
+            }
+            WatchScope::Labels { labels, .. } => {
                 self.by_owner.remove(&call);
-                let Some((name, value)) = labels.first_key_value() else {
-                    return;
-                };
-                let Some(values) = self.by_label.get_mut(name) else {
-                    return;
-                };
-                leave(values, value, call);
-                if values.is_empty() {
-                    self.by_label.remove(name);
+                if let Some((name, value)) = labels.first_key_value()
+                    && let Some(values) = self.by_label.get_mut(name)
+                {
+                    leave(values, value, call);
+                    if values.is_empty() {
+                        self.by_label.remove(name);
+                    }
                 }
             }
         }
@@ -305,29 +336,30 @@ impl Watches {
 
     /// Resets the watches with the most pending changes until all are within the limits.
     fn bound_pending_changes(&mut self, now_ms: u64) {
-        let pending_changes = self
-            .watchers
-            .values()
-            .map(|watcher| watcher.pending_changes());
-        let (mut all, most) = pending_changes.fold((0, 0), |(all, most), pending_changes| {
-            (all + pending_changes, pending_changes.max(most))
-        });
-        if all <= limits::MAX_PENDING_CHANGES && most <= limits::MAX_PENDING_CHANGES_PER_WATCH {
+        let mut total = 0;
+        let mut most = 0;
+        for watcher in self.watchers.values() {
+            total += watcher.pending_changes();
+            most = most.max(watcher.pending_changes());
+        }
+        if is_within_pending_limits(total, most) {
             return;
         }
-        while let Some(most) = self
+
+        while let Some(fullest) = self
             .watchers
             .values_mut()
             .max_by_key(|watcher| watcher.pending_changes())
-            && (all > limits::MAX_PENDING_CHANGES
-                || most.pending_changes() > limits::MAX_PENDING_CHANGES_PER_WATCH)
         {
-            all -= most.pending_changes();
-            most.drop_changes(now_ms);
+            if is_within_pending_limits(total, fullest.pending_changes()) {
+                return;
+            }
+            total -= fullest.pending_changes();
+            fullest.drop_changes(now_ms);
         }
     }
 
-    /// Begins a watch from its token, or from the present state.
+    /// Begins a watch. It resumes from its token if all changes since then are known, and otherwise begins with a reset.
     pub(crate) fn watch(
         &mut self,
         context: &mut Context,
@@ -336,78 +368,77 @@ impl Watches {
         request: &WatchJobsRequest,
     ) -> Result<(), Refusal> {
         let call = origin.call;
-        let scope = scope_of(
-            request,
-            &origin.caller.name,
-            &Rights::of(context.state(), &origin.caller),
-        )?;
+        let rights = Rights::of(context.state(), &origin.caller);
+        let scope = scope_of(request, &origin.caller.name, &rights)?;
         let patience_ms = patience_ms(request)?;
-        let known = resume_index(context, &request.resume_token).map_err(|()| {
-            invalid(
-                "resume_token",
-                "the resume token is not from this grid",
-                "start again without a token",
-            )
-        })?;
-        if let Some(missing) = request
-            .job_ids
-            .iter()
-            .find(|job| history.state_for(context, call, **job).job(**job).is_none())
-        {
-            return Err(refusal::job_not_found(*missing));
+        let resume_index = resume_index(context, &request.resume_token)?;
+
+        for &job in &request.job_ids {
+            if history.state_for(context, call, job).job(job).is_none() {
+                return Err(refusal::job_not_found(job));
+            }
         }
+
+        // A task's watch counts against its worker, who opened the call.
         let caller = context
             .calls()
             .caller(call)
             .cloned()
             .unwrap_or_else(|| "".into());
         self.admit(&caller, &scope)?;
+
+        let missed = resume_index.and_then(|index| self.missed(context, &scope, index));
         let mut watcher = Watcher::new(scope, caller, request.tasks, patience_ms);
-        match known.and_then(|index| self.missed(context, watcher.scope(), index)) {
-            Some(missed) => missed
-                .into_iter()
-                .for_each(|change| watcher.note(change, context.state(), context.now_ms())),
-            None => watcher.send_reset(context, history, call, self.noted),
+        if let Some(changes) = missed {
+            for change in changes {
+                watcher.note(change, context.state(), context.now_ms());
+            }
+        } else {
+            watcher.send_reset(context, history, call, self.noted);
         }
+
         self.add(call, watcher);
         Ok(())
     }
 
-    /// The changes above an index, or nothing when some of them are forgotten.
+    /// The changes in this scope above an index; `None` if some of them can't be told any more.
     fn missed(&self, context: &Context, scope: &WatchScope, index: u64) -> Option<Vec<Change>> {
         if index < self.complete_above {
             return None;
         }
+        let state = context.state();
+        let is_by_label = matches!(scope, WatchScope::Labels { .. });
+
         // `recent` is sorted by index, so only the changes that the watch missed are scanned.
-        let known = self.recent.partition_point(|(at, _)| *at <= index);
-        let all = || self.recent.range(known..).map(|(_, change)| *change);
-        // The labels of a job in the history aren't known.
-        let by_label = matches!(scope, WatchScope::Labels(..));
-        if by_label && all().any(|change| context.state().labels(change.job()).is_none()) {
-            return None;
+        let first_missed = self.recent.partition_point(|recent| recent.index <= index);
+        let mut missed = Vec::new();
+        for &RecentChange { change, .. } in self.recent.range(first_missed..) {
+            // The labels of a job in the history aren't known.
+            if is_by_label && state.labels(change.job()).is_none() {
+                return None;
+            }
+            if scope.includes(change.job(), state) {
+                missed.push(change);
+            }
         }
-        Some(
-            all()
-                .filter(|change| scope.includes(change.job(), context.state()))
-                .collect(),
-        )
+        Some(missed)
     }
 
-    /// Sends each watch its pending changes if its caller has room, with the tasks' answers from `answers`.
+    /// Sends each watch its pending changes, if they are due and its caller keeps up. Ends the abandoned watches.
     pub(crate) fn feed(
         &mut self,
         context: &mut Context,
         history: &mut History,
         answers: &AnswerCache,
     ) {
-        let index = self.noted;
         let now_ms = context.now_ms();
         self.bound_pending_changes(now_ms);
-        let due = |one: &Watcher| one.is_due(now_ms) || one.is_abandoned(now_ms);
-        for (call, watcher) in self.watchers.iter_mut().filter(|(_, one)| due(one)) {
-            let call = *call;
-            context.begin(Work::Call(call));
-            watcher.feed(context, history, answers, call, index);
+
+        for (&call, watcher) in &mut self.watchers {
+            if watcher.is_due(now_ms) || watcher.is_abandoned(now_ms) {
+                context.begin(Work::Call(call));
+                watcher.feed(context, history, answers, call, self.noted);
+            }
         }
         context.begin(Work::Upkeep);
     }

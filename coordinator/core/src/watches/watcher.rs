@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use proto::{
-    internal::{OrdinalRange, call_response},
+    internal::{OrdinalRange, Refusal, call_response},
     v1::{self, WatchJobsResponse},
 };
 use scheduler::{State, Visibility};
@@ -58,7 +58,10 @@ impl Change {
 pub(super) enum WatchScope {
     Jobs(BTreeSet<u64>),
     /// The jobs that have all of these labels (possibly none), limited to the caller's sight if there is one.
-    Labels(BTreeMap<String, String>, Option<Visibility>),
+    Labels {
+        labels: BTreeMap<String, String>,
+        sight: Option<Visibility>,
+    },
 }
 
 impl WatchScope {
@@ -67,8 +70,8 @@ impl WatchScope {
         match self {
             Self::Jobs(jobs) => jobs.len(),
             // Every change is compared with each watch without labels, so there must be few of them.
-            Self::Labels(labels, _) if labels.is_empty() => limits::WATCHED_JOBS,
-            Self::Labels(labels, _) => labels.len(),
+            Self::Labels { labels, .. } if labels.is_empty() => limits::WATCHED_JOBS,
+            Self::Labels { labels, .. } => labels.len(),
         }
     }
 
@@ -76,26 +79,46 @@ impl WatchScope {
     pub fn includes(&self, job: u64, state: &State) -> bool {
         match self {
             Self::Jobs(jobs) => jobs.contains(&job),
-            Self::Labels(scope, sight) => {
-                let has = |labels: &BTreeMap<String, String>| {
-                    scope
-                        .iter()
-                        .all(|(name, value)| labels.get(name) == Some(value))
-                };
-                let seen = |sight: &Visibility| {
-                    state
-                        .whose(job)
-                        .is_some_and(|(owner, queue)| sight.includes(owner, queue))
-                };
-                state.labels(job).is_some_and(has) && sight.as_ref().is_none_or(seen)
+            Self::Labels { labels, sight } => {
+                has_labels(state, job, labels)
+                    && sight
+                        .as_ref()
+                        .is_none_or(|sight| is_in_sight(state, job, sight))
             }
         }
     }
+
+    /// Whether the watch's sight, if it has one, covers the jobs of this owner in this queue.
+    pub fn may_see(&self, owner: &str, queue: &str) -> bool {
+        match self {
+            Self::Labels {
+                sight: Some(sight), ..
+            } => sight.includes(owner, queue),
+            Self::Labels { sight: None, .. } | Self::Jobs(_) => true,
+        }
+    }
+}
+
+/// Whether a job is in the state and has all of these labels.
+fn has_labels(state: &State, job: u64, wanted: &BTreeMap<String, String>) -> bool {
+    let Some(labels) = state.labels(job) else {
+        return false;
+    };
+    wanted
+        .iter()
+        .all(|(name, value)| labels.get(name) == Some(value))
+}
+
+fn is_in_sight(state: &State, job: u64, sight: &Visibility) -> bool {
+    state
+        .whose(job)
+        .is_some_and(|(owner, queue)| sight.includes(owner, queue))
 }
 
 #[derive(Debug)]
 pub(super) struct Watcher {
     scope: WatchScope,
+    /// Whether the watch shows tasks as well as jobs.
     tasks: bool,
     /// The name of the watch's caller.
     caller: Arc<str>,
@@ -144,10 +167,16 @@ impl Watcher {
         self.unread.taken(count, now_ms);
     }
 
+    /// Adds a change to the pending ones, and makes them due: after the watch's patience, or at once for an end.
     pub fn note(&mut self, change: Change, state: &State, now_ms: u64) {
         match change {
-            Change::Job(job) => self.pending_changes += usize::from(self.changed_jobs.insert(job)),
+            Change::Job(job) => {
+                if self.changed_jobs.insert(job) {
+                    self.pending_changes += 1;
+                }
+            }
             Change::Tasks(job, range) if self.tasks => {
+                // Joining ranges may lower their number.
                 let ranges = self.changed_tasks.entry(job).or_default();
                 let before = ranges.len();
                 add_range(ranges, range);
@@ -155,13 +184,16 @@ impl Watcher {
             }
             Change::Tasks(..) => return,
         }
-        let patience_ms = if self.patience_ms > 0 && change.may_end(state) {
-            0
+
+        let may_wait = self.patience_ms > 0 && !change.may_end(state);
+        let due_ms = if may_wait {
+            now_ms + self.patience_ms
         } else {
-            self.patience_ms
+            now_ms
         };
-        let due_ms = now_ms + patience_ms;
-        self.due_ms = Some(self.due_ms.map_or(due_ms, |due| due.min(due_ms)));
+        if self.due_ms.is_none_or(|scheduled_ms| due_ms < scheduled_ms) {
+            self.due_ms = Some(due_ms);
+        }
     }
 
     fn has_news(&self) -> bool {
@@ -176,17 +208,19 @@ impl Watcher {
 
     /// Drops the pending changes and schedules a reset.
     pub fn drop_changes(&mut self, now_ms: u64) {
-        (self.changed_jobs, self.changed_tasks, self.pending_changes) =
-            (BTreeSet::new(), BTreeMap::new(), 0);
+        self.changed_jobs.clear();
+        self.changed_tasks.clear();
+        self.pending_changes = 0;
         self.schedule_reset(now_ms);
     }
 
     /// Schedules a reset, which tells the caller to read the current state again.
     pub fn schedule_reset(&mut self, now_ms: u64) {
-        (self.needs_reset, self.due_ms) = (true, Some(now_ms));
+        self.needs_reset = true;
+        self.due_ms = Some(now_ms);
     }
 
-    /// Whether a message is due, and the caller has room for it.
+    /// Whether a message is due, and the caller has space for it.
     pub fn is_due(&self, now_ms: u64) -> bool {
         self.due_ms.is_some_and(|due| due <= now_ms) && self.unread.has_space()
     }
@@ -207,98 +241,129 @@ impl Watcher {
     ) {
         let now_ms = context.now_ms();
         if self.is_abandoned(now_ms) {
-            context.finish(call, Err(refusal::not_read()));
-            return;
+            return context.finish(call, Err(refusal::not_read()));
         }
         if let Some(job) = self.removed_untold(context.state()) {
-            context.finish(call, Err(refusal::job_not_found(job)));
-            return;
+            return context.finish(call, Err(refusal::job_not_found(job)));
         }
+
         // The end of a job that was removed meanwhile can't be told any more: the reader has to list again.
-        if self
-            .changed_jobs
-            .iter()
-            .any(|job| context.state().was_removed(*job))
-        {
+        let state = context.state();
+        if self.changed_jobs.iter().any(|job| state.was_removed(*job)) {
             self.drop_changes(now_ms);
         }
-        if std::mem::take(&mut self.needs_reset) {
+        if self.needs_reset {
+            self.needs_reset = false;
             self.send_reset(context, history, call, index);
         }
+
         if !self.has_news() {
             self.due_ms = None;
             return;
         }
-        if context.state().moved_jobs() > 0 {
-            // A job that has ended may have moved to the history before the reader had room to hear of it.
-            let changed = self
-                .changed_jobs
-                .iter()
-                .chain(self.changed_tasks.keys())
-                .copied();
-            let changed: Vec<u64> = changed.collect();
-            let detail = detail_of(self.tasks);
-            if !history.has_or_fetches(context, call, changed, detail) {
-                return;
-            }
+        if self.has_or_fetches_jobs(context, history, call) {
+            self.send_changes(context, history, answers, call, index);
         }
-        let mut tasks = Vec::new();
-        while tasks.len() < limits::MAX_PAGE_SIZE
-            && let Some((job, ranges)) = self.changed_tasks.pop_first()
-        {
-            let capacity = limits::MAX_PAGE_SIZE - tasks.len();
-            let (now, later) = split_ranges(ranges, capacity);
-            if !later.is_empty() {
-                self.changed_tasks.insert(job, later);
-            }
-            let ordinals = now
-                .iter()
-                .flat_map(|range| range.first..range.first + range.count);
-            let state = history.state_for(context, call, job);
-            tasks.extend(
-                ordinals.filter_map(|ordinal| Some((ordinal, state.task(job, ordinal, false)?))),
-            );
+    }
+
+    /// Whether all changed jobs can be shown now. A job that has ended may have moved to the history before the reader
+    /// heard of it; then it is fetched, and the watch is fed later.
+    fn has_or_fetches_jobs(
+        &self,
+        context: &mut Context,
+        history: &mut History,
+        call: CallId,
+    ) -> bool {
+        if context.state().moved_jobs() == 0 {
+            return true;
         }
-        answers.tell(&mut tasks, limits::MAX_WATCH_ANSWERS_BYTES);
-        let tasks: Vec<v1::Task> = tasks.into_iter().map(|(_, task)| task).collect();
-        let answer_bytes = tasks
-            .iter()
-            .filter_map(|task| task.answer.as_ref())
-            .map(Bytes::len)
-            .sum::<usize>();
-        let mut jobs = Vec::new();
-        let mut job_bytes = 0;
+
+        let jobs = self.changed_jobs.iter().chain(self.changed_tasks.keys());
+        history.has_or_fetches(context, call, jobs.copied(), detail_of(self.tasks))
+    }
+
+    /// Sends as many pending changes as fit into one message.
+    fn send_changes(
+        &mut self,
+        context: &mut Context,
+        history: &mut History,
+        answers: &AnswerCache,
+        call: CallId,
+        index: u64,
+    ) {
+        let mut message = WatchJobsResponse {
+            index,
+            ..WatchJobsResponse::default()
+        };
+
+        let mut bytes = self.add_changed_tasks(&mut message, context, history, answers, call);
         // A job's end is sent last, so that a reader who sees it has seen all of its tasks.
-        while self.changed_tasks.is_empty()
-            && job_bytes < limits::MAX_WATCH_JOBS_BYTES
-            && let Some(job) = self.changed_jobs.pop_first()
-        {
-            let state = history.state_for(context, call, job);
-            jobs.extend(state.job(job).inspect(|job| job_bytes += job.encoded_len()));
+        if self.changed_tasks.is_empty() {
+            bytes += self.add_changed_jobs(&mut message, context, history, call);
         }
         self.count_pending_changes();
-        // A partial message gets no token: resuming from it would skip the unsent changes.
-        let whole = !self.has_news();
-        if whole {
+
+        // Only a message with all changes gets a token: resuming from another one would skip the unsent changes.
+        if !self.has_news() {
+            message.resume_token = resume_token(context, index);
             self.due_ms = None;
             // Jobs in the history don't change any more: those fetched for this watch are shown, and not needed again.
             history.remove(call);
         }
-        self.unread
-            .sent(answer_bytes + job_bytes + TASK_BYTES * tasks.len(), now_ms);
-        let resume_token = if whole {
-            resume_token(context, index)
-        } else {
-            String::new()
-        };
-        let response = WatchJobsResponse {
-            resume_token,
-            index,
-            reset: false,
-            jobs,
-            tasks,
-        };
-        context.respond(call, call_response::Response::WatchJobs(response));
+
+        self.unread.sent(bytes, context.now_ms());
+        context.respond(call, call_response::Response::WatchJobs(message));
+    }
+
+    /// Moves one page of the pending tasks into a message, with their answers. Returns their approximate bytes.
+    fn add_changed_tasks(
+        &mut self,
+        message: &mut WatchJobsResponse,
+        context: &Context,
+        history: &History,
+        answers: &AnswerCache,
+        call: CallId,
+    ) -> usize {
+        let mut page = Vec::new();
+        while page.len() < limits::MAX_PAGE_SIZE
+            && let Some((job, ranges)) = self.changed_tasks.pop_first()
+        {
+            let (now, later) = split_ranges(ranges, limits::MAX_PAGE_SIZE - page.len());
+            if !later.is_empty() {
+                self.changed_tasks.insert(job, later);
+            }
+
+            let state = history.state_for(context, call, job);
+            for ordinal in now.iter().flat_map(|range| range.first..end_of(range)) {
+                if let Some(task) = state.task(job, ordinal, false) {
+                    page.push((ordinal, task));
+                }
+            }
+        }
+
+        answers.tell(&mut page, limits::MAX_WATCH_ANSWERS_BYTES);
+        message.tasks = page.into_iter().map(|(_, task)| task).collect();
+        message.tasks.iter().map(approximate_bytes).sum()
+    }
+
+    /// Moves pending jobs into a message until it is full. Returns their bytes.
+    fn add_changed_jobs(
+        &mut self,
+        message: &mut WatchJobsResponse,
+        context: &Context,
+        history: &History,
+        call: CallId,
+    ) -> usize {
+        let mut bytes = 0;
+        while bytes < limits::MAX_WATCH_JOBS_BYTES
+            && let Some(id) = self.changed_jobs.pop_first()
+        {
+            if let Some(job) = history.state_for(context, call, id).job(id) {
+                bytes += job.encoded_len();
+                message.jobs.push(job);
+            }
+        }
+        bytes
     }
 
     /// A job, watched by number, that was removed before its end was told: the caller would wait for that for ever.
@@ -327,15 +392,13 @@ impl Watcher {
                 .iter()
                 .filter_map(|job| history.state_for(context, call, *job).job(*job))
                 .collect(),
-            WatchScope::Labels(..) => Vec::new(),
+            WatchScope::Labels { .. } => Vec::new(),
         };
-        let resume_token = resume_token(context, index);
-        self.unread.sent(
-            jobs.iter().map(|job| job.encoded_len()).sum(),
-            context.now_ms(),
-        );
+        let bytes = jobs.iter().map(|job| job.encoded_len()).sum();
+        self.unread.sent(bytes, context.now_ms());
+
         let reset = WatchJobsResponse {
-            resume_token,
+            resume_token: resume_token(context, index),
             index,
             reset: true,
             jobs,
@@ -345,32 +408,50 @@ impl Watcher {
     }
 }
 
+fn approximate_bytes(task: &v1::Task) -> usize {
+    TASK_BYTES + task.answer.as_ref().map_or(0, Bytes::len)
+}
+
 fn resume_token(context: &Context, index: u64) -> String {
     format!("{}:{index}", context.settings().cluster_id)
 }
 
-pub(super) fn resume_index(context: &Context, token: &str) -> Result<Option<u64>, ()> {
+/// The log index in a resume token; `None` for an empty token. Refuses a token that this grid didn't issue.
+pub(super) fn resume_index(context: &Context, token: &str) -> Result<Option<u64>, Refusal> {
     if token.is_empty() {
         return Ok(None);
     }
-    let (cluster, index) = token.rsplit_once(':').ok_or(())?;
-    if cluster != context.settings().cluster_id {
-        return Err(());
+
+    if let Some((cluster, digits)) = token.rsplit_once(':')
+        && cluster == context.settings().cluster_id
+        && let Ok(index) = digits.parse()
+    {
+        return Ok(Some(index));
     }
-    index.parse().map(Some).map_err(|_| ())
+
+    let message = "the resume token is not from this grid";
+    let hint = "start again without a token";
+    Err(refusal::invalid("resume_token", message, hint))
 }
 
-/// Adds a range to a sorted list of non-adjacent ranges.
+/// Adds a range to a sorted list of non-adjacent ranges, and joins it with those that it overlaps or touches.
 fn add_range(ranges: &mut Vec<OrdinalRange>, range: OrdinalRange) {
     let mut first = range.first;
-    let mut end = range.first + range.count;
-    let from = ranges.partition_point(|known| known.first + known.count < first);
+    let mut end = end_of(&range);
+
+    let from = ranges.partition_point(|known| end_of(known) < first);
     let to = ranges.partition_point(|known| known.first <= end);
-    if let Some(touching) = ranges.get(from..to).filter(|touching| !touching.is_empty()) {
-        first = first.min(touching[0].first);
-        end = end.max(touching[touching.len() - 1].first + touching[touching.len() - 1].count);
+    if from < to {
+        first = first.min(ranges[from].first);
+        end = end.max(end_of(&ranges[to - 1]));
     }
+
     ranges.splice(from..to, [OrdinalRange::run(first, end - first)]);
+}
+
+/// The ordinal after a range's last.
+fn end_of(range: &OrdinalRange) -> u32 {
+    range.first + range.count
 }
 
 /// The first `capacity` ordinals, and the rest.
