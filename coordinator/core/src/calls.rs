@@ -68,15 +68,18 @@ impl Calls {
         self.bound.iter().copied().collect()
     }
 
+    /// Counts a call against its caller's share of all open calls, or refuses it.
     fn take(&mut self, call: CallId, caller: &str) -> Result<(), Refusal> {
-        let (name, count) = match self.callers.get_key_value(caller) {
+        // All calls of a caller share one copy of its name.
+        let (name, own_calls) = match self.callers.get_key_value(caller) {
             Some((name, count)) => (name.clone(), *count),
             None => (caller.into(), 0),
         };
-        let share = share(limits::MAX_OPEN_CALLS, self.open.len() - count);
-        if count >= share {
+
+        let limit = share(limits::MAX_OPEN_CALLS, self.open.len() - own_calls);
+        if own_calls >= limit {
             let message =
-                format!("`{caller}` has {count} open calls, and the current limit is {share}");
+                format!("`{caller}` has {own_calls} open calls, and the current limit is {limit}");
             let hint = "close some; one watch can cover many jobs, by ID or by label";
             return Err(refusal::refusal(
                 refusal::Code::ResourceExhausted,
@@ -85,7 +88,8 @@ impl Calls {
                 hint,
             ));
         }
-        self.callers.insert(name.clone(), count + 1);
+
+        self.callers.insert(name.clone(), own_calls + 1);
         self.open.insert(call, name);
         Ok(())
     }

@@ -20,7 +20,7 @@ use scheduler::{Applied, Event, Outcome, Rejection, State};
 
 pub use self::routes::{allows, answered_anywhere, roles_of};
 #[cfg(test)]
-pub(crate) use self::routes::{permission_for, row};
+pub(crate) use self::routes::{audience_of, permission_for};
 use self::{
     context::{Context, Leadership},
     routes::Parts,
@@ -66,7 +66,7 @@ use crate::{
 pub struct Core {
     context: Context,
     /// Calls that wait for a newly elected leader to apply the first entry of its term.
-    parked: VecDeque<(CallId, IncomingRequest)>,
+    parked: VecDeque<ParkedRequest>,
     write_gate: WriteGate,
     sessions: Sessions,
     watches: Watches,
@@ -97,6 +97,12 @@ enum IncomingRequest {
     Call(Caller, Request),
     Worker(WorkerMessage),
     Stream(StreamJobsRequest),
+}
+
+#[derive(Debug)]
+struct ParkedRequest {
+    call: CallId,
+    request: IncomingRequest,
 }
 
 /// The leader's steps at the end of a batch, in order. Calls that a step ends are removed before the next step.
@@ -232,6 +238,7 @@ impl Core {
         self.context.begin(Work::Upkeep);
         self.write_gate.expire(&mut self.context);
         self.forget_ended();
+
         match input {
             Input::Committed { index, term, data } => self.committed(index, term, &data),
             Input::Restored { index, state } => self.restored(index, *state),
@@ -245,13 +252,7 @@ impl Core {
                 call,
                 caller,
                 request,
-            } => match self.context.open(call, &caller, &request) {
-                Ok(()) => self.arrived(call, IncomingRequest::Call(caller, request)),
-                Err(refused) => self.context.emit(Effect::Finish {
-                    call,
-                    result: Err(refused),
-                }),
-            },
+            } => self.open_call(call, caller, request),
             Input::Worker { call, message } => self.arrived(call, IncomingRequest::Worker(message)),
             Input::Stream { call, message } => self.arrived(call, IncomingRequest::Stream(message)),
             Input::Taken { call, count } => {
@@ -277,20 +278,15 @@ impl Core {
                 }
             }
             Input::HistoryRead { ticket, archives } => {
-                if let Some((call, purpose)) =
-                    self.history.fetched(&mut self.context, ticket, archives)
-                {
+                let waiting = self.history.fetched(&mut self.context, ticket, archives);
+                if let Some((call, purpose)) = waiting {
                     self.parts().resume(call, purpose);
                 }
             }
-            Input::Summarized {
-                call,
-                result: Ok(response),
-            } => self.context.reply(call, response),
-            Input::Summarized {
-                call,
-                result: Err(refused),
-            } => self.context.finish(call, Err(refused)),
+            Input::Summarized { call, result } => match result {
+                Ok(response) => self.context.reply(call, response),
+                Err(refused) => self.context.finish(call, Err(refused)),
+            },
             Input::Reported(report) => self.reported(&report),
             Input::Fleet(done) => self.pools.done(&mut self.context, done),
             Input::PoolsDeclared(declarations) => self.pools.declare(declarations),
@@ -299,13 +295,15 @@ impl Core {
             }
             Input::Tick => {}
         }
+
         self.forget_ended();
     }
 
     /// Ends a batch of inputs, and returns all effects that it caused.
     pub fn flush(&mut self, now_ms: u64, wall_ms: i64) -> Vec<Effect> {
         self.context.set_time(now_ms, wall_ms);
-        let turns: &[fn(&mut Self)] = if self.leads() {
+
+        let turns = if self.leads() {
             LEADERS_TURNS
         } else {
             FOLLOWERS_TURNS
@@ -314,6 +312,7 @@ impl Core {
             turn(self);
             self.forget_ended();
         }
+
         self.snapshots.take(&mut self.context, &self.history);
         self.context.take_effects()
     }
@@ -361,81 +360,96 @@ impl Core {
         }
     }
 
+    /// Applies the log's next entry. An elected coordinator starts to lead with the first entry of its own term.
     fn committed(&mut self, index: u64, term: u64, data: &Bytes) {
         if index <= self.context.applied_index() {
             return;
         }
         self.context.begin(Work::Entry(index));
+
+        // A leader's first entry in its term is empty.
         if data.is_empty() {
             self.context.skip(index);
             self.snapshots.applied(term, 0, 0);
         } else {
-            match proto::entry::decode(data) {
-                Ok(entry) => {
-                    self.apply(index, term, &entry, data.len());
-                    if !self.context.check_rules() {
-                        return;
-                    }
-                }
+            let entry = match proto::entry::decode(data) {
+                Ok(entry) => entry,
                 Err(unreadable) => {
-                    self.context.emit(Effect::Halt {
-                        reason: format!("index {index}: {unreadable}"),
-                    });
-                    return;
+                    let reason = format!("index {index}: {unreadable}");
+                    return self.context.emit(Effect::Halt { reason });
                 }
+            };
+            self.apply(index, term, &entry, data.len());
+
+            let supports_rules = self.context.check_rules();
+            if !supports_rules {
+                return;
             }
         }
         self.context.emit(Effect::Applied { index });
-        if matches!(self.context.leadership(), Leadership::Elected { term: elected } if elected == term)
-        {
+
+        if self.context.leadership() == (Leadership::Elected { term }) {
             self.start_leading(term);
         }
     }
 
+    /// Applies an entry to the state, tells the parts of the core what happened, and answers the callers who wait for it.
     fn apply(&mut self, index: u64, term: u64, entry: &Entry, bytes: usize) {
         let applied = self.context.apply(index, entry);
+
         self.snapshots.applied(term, bytes, entry.commands.len());
         if audit::is_of_people(&entry.commands) {
-            self.context
-                .emit(Effect::Audit(audit::read(index, entry, &applied.outcomes)));
+            let records = audit::read(index, entry, &applied.outcomes);
+            self.context.emit(Effect::Audit(records));
         }
         self.schedules.applied(entry, &applied);
-        self.history
-            .store_segments(&mut self.context, &applied.events);
-        self.watches.note(
-            index,
-            &applied.events,
-            self.context.state(),
-            self.context.now_ms(),
-        );
-        if self.leads() {
-            self.notify_workers(index, &applied.events);
-            self.logs.wake(&applied.events);
-            self.inputs.end(&mut self.context, &applied.events);
-            self.progress.forget(self.context.state(), &applied.events);
-            self.planning.state_changed();
-        }
-        let mut decided = entry.commands.iter().zip(&applied.outcomes);
-        let rights_changed = self.leads()
-            && decided.any(|(command, outcome)| outcome.is_ok() && takes_rights(command));
-        let wholes = entry
-            .commands
-            .iter()
-            .filter_map(|command| match &command.command {
-                Some(Command::Mark(mark)) => Some(mark.whole),
-                _ => None,
-            });
-        if let Some(whole) = wholes.reduce(|one, other| one | other) {
-            self.consistency.note(self.context.state(), whole);
-        }
-        if entry.proposer == self.context.settings().proposer {
+        self.announce_events(index, &applied.events);
+        self.note_marks(entry);
+
+        let rights_changed = self.leads() && has_taken_rights(entry, &applied);
+
+        let is_own_proposal = entry.proposer == self.context.settings().proposer;
+        if is_own_proposal {
             self.tick_in_flight = false;
             self.consistency.landed();
             self.settle(entry.sequence, applied);
         }
-        // The check comes after `settle`, so that the caller who changed the rights still gets an answer.
+
+        // This comes after `settle`, so that the caller who changed the rights still gets an answer.
         if rights_changed {
             self.end_calls_with_stale_rights();
+        }
+    }
+
+    /// Passes an entry's events to the history and the watches, and at the leader also to workers and open calls.
+    fn announce_events(&mut self, index: u64, events: &[Event]) {
+        self.history.store_segments(&mut self.context, events);
+        self.watches
+            .note(index, events, self.context.state(), self.context.now_ms());
+
+        if self.leads() {
+            self.notify_workers(index, events);
+            self.logs.wake(events);
+            self.inputs.end(&mut self.context, events);
+            self.progress.forget(self.context.state(), events);
+            self.planning.state_changed();
+        }
+    }
+
+    /// Notes the state's digest, for comparison with the other replicas, if the entry has a mark.
+    fn note_marks(&mut self, entry: &Entry) {
+        let mut has_mark = false;
+        let mut wants_whole_digest = false;
+        for command in &entry.commands {
+            if let Some(Command::Mark(mark)) = &command.command {
+                has_mark = true;
+                wants_whole_digest |= mark.whole;
+            }
+        }
+
+        if has_mark {
+            self.consistency
+                .note(self.context.state(), wants_whole_digest);
         }
     }
 
@@ -456,6 +470,7 @@ impl Core {
                 _ => {}
             }
         }
+
         for (session, batch) in grants::batches(self.context.state(), events) {
             self.instruct(session, index, &batch);
         }
@@ -468,9 +483,10 @@ impl Core {
         }
     }
 
+    /// Sends instructions to a session's worker, if it is connected. Otherwise it gets them when it resumes the session.
     fn instruct(&mut self, session: u64, index: u64, batch: &InstructionBatch) {
-        if let Some(stream) = self.sessions.attachment(session) {
-            self.specs.instruct(&mut self.context, stream, index, batch);
+        if let Some((call, sent_specs)) = self.sessions.attachment(session) {
+            batch.send(&mut self.context, &mut self.specs, call, sent_specs, index);
         }
     }
 
@@ -497,14 +513,7 @@ impl Core {
                 Err(rejection) => self.context.finish(call, Err(rejection.into())),
             },
             Waiter::OpenSession(call) => self.sessions.opened(&mut self.context, call, outcome),
-            Waiter::Resume(call) => {
-                if let Some(resume) = self.sessions.resumed(&mut self.context, call) {
-                    self.logs.ask_again(resume.session);
-                    let batch =
-                        InstructionBatch::for_resumed_session(self.context.state(), &resume);
-                    self.instruct(resume.session, self.context.state().applied_index(), &batch);
-                }
-            }
+            Waiter::Resume(call) => self.resume_session(call),
             Waiter::Report { call, answers } => {
                 reports::decided(&mut self.context, &mut self.answers, call, answers, outcome);
             }
@@ -522,19 +531,37 @@ impl Core {
             Waiter::Write(call)
             | Waiter::Jobs(call)
             | Waiter::Removal(call)
-            | Waiter::Mark(call) => match outcome {
-                Ok(Outcome::Schedule(outcome)) if matches!(waiter, Waiter::Write(_)) => {
-                    self.schedules
-                        .handlers()
-                        .answer_write(&mut self.context, call, &outcome);
-                }
-                Ok(outcome) => self.parts().answer_write(call, waiter, outcome),
-                // The submit's parts were lost in a change of leader: the client sends the whole submit again.
-                Err(rejection) if rejection.reason == ErrorReason::PartNotFound => {
-                    self.context.finish(call, Err(refusal::leader_changed()));
-                }
-                Err(rejection) => self.context.finish(call, Err(rejection.into())),
-            },
+            | Waiter::Mark(call) => self.write_decided(call, waiter, outcome),
+        }
+    }
+
+    /// Attaches a worker that has reconnected, and sends it the instructions that it has missed.
+    fn resume_session(&mut self, call: CallId) {
+        let Some(resume) = self.sessions.resumed(&mut self.context, call) else {
+            return;
+        };
+        self.logs.ask_again(resume.session);
+
+        let state = self.context.state();
+        let batch = InstructionBatch::for_resumed_session(state, &resume);
+        let index = state.applied_index();
+        self.instruct(resume.session, index, &batch);
+    }
+
+    /// Answers a unary call with the outcome of its command.
+    fn write_decided(&mut self, call: CallId, waiter: Waiter, outcome: Result<Outcome, Rejection>) {
+        match outcome {
+            Ok(Outcome::Schedule(outcome)) if matches!(waiter, Waiter::Write(_)) => {
+                self.schedules
+                    .handlers()
+                    .answer_write(&mut self.context, call, &outcome);
+            }
+            Ok(outcome) => self.parts().answer_write(call, waiter, outcome),
+            // The submit's parts were lost in a change of leader: the client sends the whole submit again.
+            Err(rejection) if rejection.reason == ErrorReason::PartNotFound => {
+                self.context.finish(call, Err(refusal::leader_changed()));
+            }
+            Err(rejection) => self.context.finish(call, Err(rejection.into())),
         }
     }
 
@@ -558,10 +585,12 @@ impl Core {
         }
     }
 
+    /// Handles a proposed entry that will never be committed.
     fn dropped(&mut self, sequence: u64) {
         self.tick_in_flight = false;
         self.consistency.landed();
         self.tick_not_before_ms = self.context.now_ms() + limits::DROPPED_PAUSE_MS;
+
         for waiter in self.context.dropped(sequence) {
             self.abandon(waiter, refusal::leader_changed());
         }
@@ -577,18 +606,24 @@ impl Core {
         self.snapshots.restored();
     }
 
+    /// Follows a change of the replica's role.
     fn role(&mut self, term: u64, leading: bool) {
-        match (leading, self.context.leadership()) {
-            (true, Leadership::Leading { term: before, .. }) if before == term => {}
-            // Leadership was lost and won again between two looks: nothing of the earlier term holds.
-            (true, Leadership::Leading { .. }) => {
+        let leadership = self.context.leadership();
+        if !leading {
+            if leadership != Leadership::Following {
                 self.resign();
-                self.context.elect(term);
             }
-            (true, Leadership::Following | Leadership::Elected { .. }) => self.context.elect(term),
-            (false, Leadership::Following) => {}
-            (false, Leadership::Elected { .. } | Leadership::Leading { .. }) => self.resign(),
+            return;
         }
+
+        if let Leadership::Leading { term: led_term, .. } = leadership {
+            if led_term == term {
+                return;
+            }
+            // Leadership was lost and won again between two inputs: nothing of the earlier term holds.
+            self.resign();
+        }
+        self.context.elect(term);
     }
 
     /// Starts to lead once the term's first entry is applied: log time advances again, and calls are served.
@@ -604,8 +639,9 @@ impl Core {
         self.tick_in_flight = false;
         self.consistency.start_leading();
         self.history.start_leading();
-        for (call, parked) in std::mem::take(&mut self.parked) {
-            self.handle_request(call, parked);
+
+        for parked in std::mem::take(&mut self.parked) {
+            self.handle_request(parked.call, parked.request);
             self.forget_ended();
         }
     }
@@ -616,12 +652,13 @@ impl Core {
             self.abandon(waiter, refusal::leader_changed());
         }
         self.context.abandon_reads();
-        for (call, _) in std::mem::take(&mut self.parked) {
-            self.context.finish(call, Err(refusal::not_leader()));
+        for parked in std::mem::take(&mut self.parked) {
+            self.context.finish(parked.call, Err(refusal::not_leader()));
         }
         for call in self.context.calls().all() {
             self.context.finish(call, Err(refusal::leader_changed()));
         }
+
         self.sessions = Sessions::default();
         self.watches.forget_watchers();
         self.answers.clear();
@@ -634,21 +671,36 @@ impl Core {
         self.planning.reset();
     }
 
-    fn arrived(&mut self, call: CallId, arrived: IncomingRequest) {
-        match (self.context.leadership(), arrived) {
-            (Leadership::Following, IncomingRequest::Call(caller, request)) => {
-                self.parts().arrived_at_follower(call, caller, request)
+    /// Opens a new call, unless its caller has too many.
+    fn open_call(&mut self, call: CallId, caller: Caller, request: Request) {
+        if let Err(refused) = self.context.open(call, &caller, &request) {
+            // `Context::finish` would ignore a call that isn't open.
+            let result = Err(refused);
+            return self.context.emit(Effect::Finish { call, result });
+        }
+
+        self.arrived(call, IncomingRequest::Call(caller, request));
+    }
+
+    /// Handles a request now, or parks it until this coordinator has started to lead.
+    fn arrived(&mut self, call: CallId, incoming: IncomingRequest) {
+        match self.context.leadership() {
+            Leadership::Leading { .. } => self.handle_request(call, incoming),
+            Leadership::Elected { .. } => self.park(call, incoming),
+            Leadership::Following => {
+                // Messages of streams are ignored: the streams ended with this coordinator's leadership.
+                if let IncomingRequest::Call(caller, request) = incoming {
+                    self.parts().arrived_at_follower(call, caller, request);
+                }
             }
-            // Messages of streams are void here: the streams ended with this coordinator's leadership.
-            (Leadership::Following, _) => {}
-            (Leadership::Leading { .. }, arrived) => self.handle_request(call, arrived),
-            (Leadership::Elected { .. }, arrived) => self.park(call, arrived),
         }
     }
 
-    fn handle_request(&mut self, call: CallId, arrived: IncomingRequest) {
+    /// Handles a request at the leader.
+    fn handle_request(&mut self, call: CallId, incoming: IncomingRequest) {
         self.context.begin(Work::Call(call));
-        match arrived {
+
+        match incoming {
             IncomingRequest::Call(caller, request) => {
                 if self.write_gate.admit(&mut self.context, call, &request) {
                     self.parts().arrived_at_leader(call, caller, request);
@@ -702,11 +754,12 @@ impl Core {
         }
     }
 
-    fn park(&mut self, call: CallId, parked: IncomingRequest) {
+    /// Keeps a request until this coordinator starts to lead. If too many wait, the request's whole call is refused.
+    fn park(&mut self, call: CallId, request: IncomingRequest) {
         if self.parked.len() < limits::MAX_PARKED_CALLS {
-            self.parked.push_back((call, parked));
+            self.parked.push_back(ParkedRequest { call, request });
         } else {
-            self.parked.retain(|(parked, _)| *parked != call);
+            self.parked.retain(|parked| parked.call != call);
             self.context.finish(call, Err(refusal::overloaded("calls")));
         }
     }
@@ -720,6 +773,7 @@ impl Core {
             specs,
             ..
         } = self;
+
         match (sessions.session_of(call), message.message) {
             (Some(session), Some(Message::LogData(data))) => {
                 self.logs.data(context, history, session, data)
@@ -736,6 +790,7 @@ impl Core {
         }
     }
 
+    /// Answers the reads and renewals whose read round is confirmed and applied.
     fn answer_ready(&mut self) {
         for reader in self.context.take_ready_readers() {
             match reader {
@@ -765,24 +820,30 @@ impl Core {
         );
     }
 
+    /// Proposes a `Tick` when a timer of the state has expired. One tick at most is in flight.
     fn fire_timers(&mut self) {
-        let due = self.context.is_tick_due();
-        if due && !self.tick_in_flight && self.context.now_ms() >= self.tick_not_before_ms {
-            self.tick_in_flight = true;
-            self.context
-                .propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
+        let is_paused = self.context.now_ms() < self.tick_not_before_ms;
+        if self.tick_in_flight || is_paused || !self.context.is_tick_due() {
+            return;
         }
+
+        self.tick_in_flight = true;
+        self.context
+            .propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
     }
 
+    /// Turns the waiting commands into entries, and refuses those that are too large for one.
     fn propose(&mut self) {
         self.planning.plan_with_submits(
             &mut self.context,
             self.sessions.heard(),
             self.sessions.caches(),
         );
+
         for (waiter, refused) in self.context.take_refused() {
             self.abandon(waiter, refused);
         }
+
         self.context.propose_entries();
     }
 
@@ -795,7 +856,7 @@ impl Core {
 
     fn hang_up(&mut self, call: CallId) {
         self.context.hang_up(call);
-        self.parked.retain(|(parked, _)| *parked != call);
+        self.parked.retain(|parked| parked.call != call);
     }
 
     /// Tells all parts which calls have ended since the last time.
@@ -810,6 +871,15 @@ impl Core {
             self.history.remove(call);
         }
     }
+}
+
+/// Whether an accepted command of this entry may have reduced a caller's rights.
+fn has_taken_rights(entry: &Entry, applied: &Applied) -> bool {
+    entry
+        .commands
+        .iter()
+        .zip(&applied.outcomes)
+        .any(|(command, outcome)| outcome.is_ok() && takes_rights(command))
 }
 
 /// Whether this command can reduce a caller's rights.

@@ -133,18 +133,18 @@ impl Permission {
         let mut queues = Vec::new();
         let mut awaited = Vec::new();
         let mut read = Vec::new();
+
         for spec in specs {
             let queue = queue_of(spec);
             if !queues.iter().any(|known| known == queue) {
                 queues.push(queue.to_owned());
             }
             awaited.extend(spec.after.iter().map(|edge| edge.job_id));
-            read.extend(
-                spec.inputs
-                    .iter()
-                    .filter_map(|input| output_of(&input.source)),
-            );
+            for input in &spec.inputs {
+                read.extend(output_of(&input.source));
+            }
         }
+
         Self::Submit {
             queues,
             awaited,
@@ -190,19 +190,30 @@ pub(crate) struct Rights<'c> {
 impl<'c> Rights<'c> {
     /// The caller's rights according to the current state.
     pub fn of(state: &State, caller: &'c Caller) -> Self {
-        let roles = caller.grant.as_ref().map(|grant| {
-            let bound = state.roles_of(&caller.name, &grant.groups);
-            let bound = bound.map(|(role, queue)| RoleBinding {
+        let name = &caller.name;
+        let Some(grant) = &caller.grant else {
+            // A hand-signed certificate is an admin's.
+            return Self {
+                name,
+                roles: None,
+                task: false,
+            };
+        };
+
+        // The roles in the certificate, and those that the state binds to its name and groups.
+        let mut roles = grant.roles.clone();
+        for (role, queue) in state.roles_of(name, &grant.groups) {
+            roles.push(RoleBinding {
                 subject: String::new(),
                 role: role.into(),
                 queue: queue.to_owned(),
             });
-            grant.roles.iter().cloned().chain(bound).collect()
-        });
+        }
+
         Self {
-            name: &caller.name,
-            roles,
-            task: caller.grant.as_ref().is_some_and(|grant| grant.task),
+            name,
+            roles: Some(roles),
+            task: grant.task,
         }
     }
 
@@ -224,6 +235,7 @@ impl<'c> Rights<'c> {
         if self.task && matches!(wanted, UserRole::Operator | UserRole::Admin) {
             return false;
         }
+
         roles.iter().any(|bound| {
             includes(bound.role(), wanted) && (bound.queue.is_empty() || bound.queue == queue)
         })
@@ -231,25 +243,25 @@ impl<'c> Rights<'c> {
 
     /// Whether the caller may do this to a job of this owner in this queue.
     pub fn may(&self, action: Action, (owner, queue): (&str, &str)) -> bool {
-        let is_own =
-            owner == self.name && self.roles.as_ref().is_none_or(|roles| !roles.is_empty());
+        // A caller without any role has no rights even to their own jobs.
+        let is_own = owner == self.name && self.has_any_role();
+
         match action {
             Action::See => is_own || self.has(UserRole::Viewer, queue),
             Action::Read | Action::Stop => is_own || self.has(UserRole::Operator, queue),
-            Action::Change => self.has(
-                if is_own {
-                    UserRole::Submitter
-                } else {
-                    UserRole::Operator
-                },
-                queue,
-            ),
+            Action::Change if is_own => self.has(UserRole::Submitter, queue),
+            Action::Change => self.has(UserRole::Operator, queue),
             // A task may not run commands in tasks: one worker could then enter the owner's tasks on all others.
             Action::Enter | Action::Clean => {
+                let is_owner_in_person = is_own && !self.task;
                 self.has(UserRole::Admin, "")
-                    || (is_own && !self.task && self.has(UserRole::Submitter, queue))
+                    || (is_owner_in_person && self.has(UserRole::Submitter, queue))
             }
         }
+    }
+
+    fn has_any_role(&self) -> bool {
+        self.roles.as_ref().is_none_or(|roles| !roles.is_empty())
     }
 
     /// Whether the caller is an operator of the whole grid.
@@ -298,56 +310,26 @@ impl<'c> Rights<'c> {
         let Some(roles) = &self.roles else {
             return Ok(());
         };
-        let job = |action: Action, jobs: &[u64]| -> Result<(), Refusal> {
-            // A missing job passes here; the call's handler reports it.
-            let refused = jobs.iter().find_map(|job| {
-                Some((*job, whose(*job).filter(|place| !self.may(action, *place))?))
-            });
-            refused.map_or(Ok(()), |(job, place)| {
-                Err(self.refused_job(action, job, place))
-            })
-        };
+        if roles.is_empty() && *permission != Permission::Nothing {
+            return Err(self.refused("use this grid without a role", "submitter", ""));
+        }
+
         match permission {
-            Permission::Nothing => Ok(()),
-            _ if roles.is_empty() => {
-                Err(self.refused("use this grid without a role", "submitter", ""))
-            }
-            Permission::AnyRole => Ok(()),
-            Permission::SubmitSomewhere
-                if roles
-                    .iter()
-                    .any(|bound| includes(bound.role(), UserRole::Submitter)) =>
-            {
-                Ok(())
-            }
+            Permission::Nothing | Permission::AnyRole => Ok(()),
+            Permission::SubmitSomewhere if submits_somewhere(roles) => Ok(()),
             Permission::SubmitSomewhere => Err(self.refused("submit jobs", "submitter", "")),
-            Permission::Jobs(action, jobs) => job(*action, jobs),
+            Permission::Jobs(action, jobs) => self.check_jobs(*action, jobs, &whose),
             Permission::Submit {
                 queues,
                 awaited,
                 read,
             } => {
-                if let Some(queue) = queues
-                    .iter()
-                    .find(|queue| !self.has(UserRole::Submitter, queue))
-                {
-                    return Err(self.refused(
-                        &format!("submit jobs to queue `{queue}`"),
-                        "submitter",
-                        queue,
-                    ));
-                }
-                job(Action::See, awaited)?;
-                job(Action::Read, read)
+                self.check_submitter(queues)?;
+                self.check_jobs(Action::See, awaited, &whose)?;
+                self.check_jobs(Action::Read, read, &whose)
             }
-            Permission::Operate(queue) if self.has(UserRole::Operator, queue) => Ok(()),
-            Permission::Operate(queue) if queue.is_empty() => {
-                Err(self.refused("operate the grid", "operator", ""))
-            }
-            Permission::Operate(queue) => {
-                Err(self.refused(&format!("operate queue `{queue}`"), "operator", queue))
-            }
-            Permission::Share(_) if self.has(UserRole::Operator, "") => Ok(()),
+            Permission::Operate(queue) => self.check_operator(queue),
+            Permission::Share(_) if self.operates_grid() => Ok(()),
             Permission::Share(queue) => {
                 let what = format!(
                     "change the weight, guarantees, resource limits or preemption of queue `{queue}`"
@@ -359,52 +341,74 @@ impl<'c> Rights<'c> {
         }
     }
 
-    fn refused_job(&self, action: Action, job: u64, (owner, queue): (&str, &str)) -> Refusal {
-        let (verb, role) = match action {
-            Action::See => ("see", "viewer"),
-            Action::Read => ("read", "operator"),
-            Action::Stop | Action::Change if owner == self.name => ("change", "submitter"),
-            Action::Stop | Action::Change => ("change", "operator"),
-            Action::Clean if owner == self.name => ("clean", "submitter"),
-            Action::Clean => {
-                return self.refused(
-                    &format!("clean job {job}, which is `{owner}`'s"),
-                    "admin",
-                    "",
-                );
+    /// Refuses a caller who may not do this to all of these jobs. A missing job passes; the call's handler reports it.
+    fn check_jobs<'s>(
+        &self,
+        action: Action,
+        jobs: &[u64],
+        whose: &impl Fn(u64) -> Option<(&'s str, &'s str)>,
+    ) -> Result<(), Refusal> {
+        for &job in jobs {
+            if let Some((owner, queue)) = whose(job)
+                && !self.may(action, (owner, queue))
+            {
+                return Err(self.refused_job(action, job, owner, queue));
             }
-            Action::Enter if owner == self.name => ("enter", "submitter"),
-            Action::Enter => {
-                return self.refused(
-                    &format!("enter job {job}, which is `{owner}`'s"),
-                    "admin",
-                    "",
-                );
-            }
-        };
-        self.refused(
-            &format!("{verb} job {job}, which is `{owner}`'s"),
-            role,
-            queue,
-        )
+        }
+        Ok(())
     }
 
-    fn refused(&self, what: &str, role: &str, queue: &str) -> Refusal {
-        let who = self.name;
-        let denied = |message: String, hint: &str| {
-            refusal::refusal(
-                Code::PermissionDenied,
-                ErrorReason::PermissionDenied,
-                message,
-                hint,
-            )
-        };
-        if self.task {
-            return denied(
-                format!("a task may not {what}"),
-                "call it from outside, with a certificate of your own",
-            );
+    /// Refuses a caller who may not submit to all of these queues.
+    fn check_submitter(&self, queues: &[String]) -> Result<(), Refusal> {
+        for queue in queues {
+            if !self.has(UserRole::Submitter, queue) {
+                let what = format!("submit jobs to queue `{queue}`");
+                return Err(self.refused(&what, "submitter", queue));
+            }
         }
+        Ok(())
+    }
+
+    /// Refuses a caller who isn't an operator of this queue; with an empty name, of the whole grid.
+    fn check_operator(&self, queue: &str) -> Result<(), Refusal> {
+        if self.has(UserRole::Operator, queue) {
+            return Ok(());
+        }
+        if queue.is_empty() {
+            return Err(self.refused("operate the grid", "operator", ""));
+        }
+
+        Err(self.refused(&format!("operate queue `{queue}`"), "operator", queue))
+    }
+
+    /// The refusal of an action on a job, with the role that would allow it.
+    fn refused_job(&self, action: Action, job: u64, owner: &str, queue: &str) -> Refusal {
+        let verb = match action {
+            Action::See => "see",
+            Action::Read => "read",
+            Action::Stop | Action::Change => "change",
+            Action::Enter => "enter",
+            Action::Clean => "clean",
+        };
+        let what = format!("{verb} job {job}, which is `{owner}`'s");
+
+        match action {
+            Action::See => self.refused(&what, "viewer", queue),
+            Action::Read => self.refused(&what, "operator", queue),
+            _ if owner == self.name => self.refused(&what, "submitter", queue),
+            Action::Stop | Action::Change => self.refused(&what, "operator", queue),
+            Action::Enter | Action::Clean => self.refused(&what, "admin", ""),
+        }
+    }
+
+    /// The refusal of `what`. Its hint says how to grant `role` in `queue`, or with an empty name in all queues.
+    fn refused(&self, what: &str, role: &str, queue: &str) -> Refusal {
+        if self.task {
+            let hint = "call it from outside, with a certificate of your own";
+            return denied(format!("a task may not {what}"), hint);
+        }
+
+        let who = self.name;
         let place = if queue.is_empty() {
             String::new()
         } else {
@@ -415,37 +419,40 @@ impl<'c> Rights<'c> {
     }
 }
 
+fn denied(message: String, hint: &str) -> Refusal {
+    refusal::refusal(
+        Code::PermissionDenied,
+        ErrorReason::PermissionDenied,
+        message,
+        hint,
+    )
+}
+
+/// Whether one of these roles allows submits, to whichever queue.
+fn submits_somewhere(roles: &[RoleBinding]) -> bool {
+    roles
+        .iter()
+        .any(|bound| includes(bound.role(), UserRole::Submitter))
+}
+
 /// Refuses a job with secrets that nobody granted to its owner or its queue.
 pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> Result<(), Refusal> {
-    let of_image = spec
-        .image
-        .as_ref()
-        .map(|image| &image.secret)
-        .filter(|source| !source.is_empty());
-    // A malformed webhook may be the secret URL itself. Validation refuses it without quoting it.
-    let webhook =
-        Some(&spec.webhook).filter(|source| proto::secrets::Source::parse(source).is_some());
-    if spec.secrets.is_empty() && of_image.is_none() && webhook.is_none() {
+    let mut sources = secret_sources(spec).peekable();
+    if sources.peek().is_none() {
         return Ok(());
     }
-    if !state.has(Feature::SecretGrants) {
-        let message = "not all coordinators know secrets yet";
-        return Err(refusal::refusal(
-            Code::Unavailable,
-            ErrorReason::OldRules,
-            message,
-            "call again once all are upgraded",
-        ));
-    }
+    check_rules_know_secrets(state)?;
+
     let owner = &caller.name;
     let queue = queue_of(spec);
-    let mut sources = spec.secrets.values().chain(of_image).chain(webhook);
-    let refused = sources.find(|source| !state.may_have(source, owner, queue));
-    // Admins are exempt, since they could grant themselves the secret.
-    let Some(source) = refused.filter(|_| !Rights::of(state, caller).has(UserRole::Admin, ""))
-    else {
+    let Some(source) = sources.find(|source| !state.may_have(source, owner, queue)) else {
         return Ok(());
     };
+    // Admins are exempt, since they could grant themselves the secret.
+    if Rights::of(state, caller).has(UserRole::Admin, "") {
+        return Ok(());
+    }
+
     let message =
         format!("the jobs of `{owner}` in queue `{queue}` may not have the secret `{source}`");
     let hint = format!("an admin can allow it: `millgrid secret grant {source} {owner}`");
@@ -454,6 +461,31 @@ pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> R
         ErrorReason::SecretNotGranted,
         message,
         &hint,
+    ))
+}
+
+/// The sources of all secrets that a job uses: for its variables, its image and its webhook.
+fn secret_sources(spec: &JobSpec) -> impl Iterator<Item = &String> {
+    let of_image = spec.image.as_ref().map(|image| &image.secret);
+    let of_image = of_image.filter(|source| !source.is_empty());
+
+    // A malformed webhook may be the secret URL itself. Validation refuses it without quoting it.
+    let is_webhook_valid = proto::secrets::Source::parse(&spec.webhook).is_some();
+    let of_webhook = is_webhook_valid.then_some(&spec.webhook);
+
+    spec.secrets.values().chain(of_image).chain(of_webhook)
+}
+
+fn check_rules_know_secrets(state: &State) -> Result<(), Refusal> {
+    if state.has(Feature::SecretGrants) {
+        return Ok(());
+    }
+
+    Err(refusal::refusal(
+        Code::Unavailable,
+        ErrorReason::OldRules,
+        "not all coordinators know secrets yet",
+        "call again once all are upgraded",
     ))
 }
 

@@ -1,7 +1,7 @@
 //! The context that all parts of a core share: the state, the time, the open calls, and the queues for effects,
 //! proposals and reads.
 //!
-//! A part borrows the desk while it runs, and keeps its own state private. Only [`super::Core`] changes the replicated
+//! A part borrows the context while it runs, and keeps its own state private. Only [`super::Core`] changes the replicated
 //! state and the leadership.
 
 use std::borrow::Cow;
@@ -31,8 +31,11 @@ use crate::{
     settings::Settings,
 };
 
+/// The interval at which the metrics of waits and budgets are measured.
+const MEASURE_INTERVAL_MS: u64 = 1_000;
+
 /// This coordinator's stage of leadership.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leadership {
     Following,
     /// The election is won, but the term's first entry is not applied: older entries may still precede it.
@@ -103,10 +106,11 @@ impl Context {
 
     /// The largest workers that the configuration and the pools could ever launch; empty if unknown.
     pub(crate) fn ceilings(&self) -> Cow<'_, [Pool]> {
-        let known = &self.settings.pools;
-        match known.is_empty() || !self.state.has_pools() {
-            true => known.into(),
-            false => self.state.ceilings(known).into(),
+        let configured = &self.settings.pools;
+        if configured.is_empty() || !self.state.has_pools() {
+            configured.into()
+        } else {
+            self.state.ceilings(configured).into()
         }
     }
 
@@ -172,19 +176,34 @@ impl Context {
     /// Other rejections depend on entries that may still be on their way, so the log decides them.
     pub(crate) fn propose(&mut self, command: Command, waiter: Waiter) -> Result<(), Refusal> {
         self.state.admit_kind(&command)?;
-        // A command that is too large for an entry is refused for its size, with a better hint.
-        if matches!(
+
+        let answers_unary_call = matches!(
             waiter,
             Waiter::Write(_) | Waiter::Jobs(_) | Waiter::Removal(_)
-        ) && let Err(rejection) = self.state.admit(&command)
-            && rejection.code == Code::InvalidArgument
-            && command.encoded_len() <= limits::MAX_COMMAND_BYTES
-        {
-            return Err(rejection.into());
+        );
+        if answers_unary_call {
+            self.check_arguments(&command)?;
         }
+
         self.proposals
             .push(command, waiter)
             .map_err(|()| refusal::overloaded("writes"))
+    }
+
+    /// Refuses a command that the rules would reject as invalid. Any other rejection is left to the log.
+    fn check_arguments(&self, command: &Command) -> Result<(), Refusal> {
+        let Err(rejection) = self.state.admit(command) else {
+            return Ok(());
+        };
+        if rejection.code != Code::InvalidArgument {
+            return Ok(());
+        }
+        // A command that is too large for an entry is refused later for its size, with a better hint.
+        if command.encoded_len() > limits::MAX_COMMAND_BYTES {
+            return Ok(());
+        }
+
+        Err(rejection.into())
     }
 
     /// Whether a timer has expired, or spending must be metered.
@@ -283,23 +302,35 @@ impl Context {
     pub(super) fn set_time(&mut self, now_ms: u64, wall_ms: i64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.wall.read(self.now_ms, wall_ms);
-        if self.now_ms - self.wait_measured_ms >= 1_000 {
-            let waited_ms = self
-                .state
-                .oldest_waiting_ms()
-                .map_or(0, |since_ms| self.wall_ms().saturating_sub(since_ms));
-            (self.figures.oldest_wait_ms, self.wait_measured_ms) =
-                (waited_ms.max(0) as u64, self.now_ms);
-            let percents: Vec<u64> = self
-                .state
-                .budgets()
-                .iter()
-                .map(proto::v1::Budget::spent_percent)
-                .collect();
-            self.figures.spent_budgets =
-                percents.iter().filter(|percent| **percent >= 100).count() as u64;
-            self.figures.highest_budget_percent = percents.into_iter().max().unwrap_or(0);
+
+        if self.now_ms - self.wait_measured_ms >= MEASURE_INTERVAL_MS {
+            self.wait_measured_ms = self.now_ms;
+            self.measure_oldest_wait();
+            self.measure_budgets();
         }
+    }
+
+    fn measure_oldest_wait(&mut self) {
+        let waited_ms = match self.state.oldest_waiting_ms() {
+            Some(since_ms) => self.wall_ms().saturating_sub(since_ms),
+            None => 0,
+        };
+        self.figures.oldest_wait_ms = waited_ms.max(0) as u64;
+    }
+
+    fn measure_budgets(&mut self) {
+        let mut spent_budgets = 0;
+        let mut highest_percent = 0;
+        for budget in self.state.budgets() {
+            let percent = budget.spent_percent();
+            if percent >= 100 {
+                spent_budgets += 1;
+            }
+            highest_percent = percent.max(highest_percent);
+        }
+
+        self.figures.spent_budgets = spent_budgets;
+        self.figures.highest_budget_percent = highest_percent;
     }
 
     pub(super) fn set_members(&mut self, voters: Vec<u64>, leaving: Vec<u64>) {
@@ -339,27 +370,29 @@ impl Context {
         }
     }
 
+    /// Applies an entry to the replicated state.
     pub(super) fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
         let applied = self.state.apply(index, entry);
         self.applied = index;
+
+        self.count_entry(entry, &applied);
+        applied
+    }
+
+    /// Adds an applied entry to the metrics.
+    fn count_entry(&mut self, entry: &Entry, applied: &Applied) {
+        let rejected = applied.outcomes.iter().filter(|outcome| outcome.is_err());
         self.figures.applied_entries += 1;
         self.figures.applied_commands += entry.commands.len() as u64;
-        self.figures.rejected_commands += applied
-            .outcomes
-            .iter()
-            .filter(|outcome| outcome.is_err())
-            .count() as u64;
+        self.figures.rejected_commands += rejected.count() as u64;
+
         for event in &applied.events {
-            if let Event::AttemptEnded {
-                cause,
-                end: End::Failed | End::Retried { .. },
-                ..
-            } = event
+            if let Event::AttemptEnded { cause, end, .. } = event
+                && matches!(end, End::Failed | End::Retried { .. })
             {
                 self.figures.failed_attempts.count(*cause);
             }
         }
-        applied
     }
 
     /// Passes an entry without commands.
@@ -419,8 +452,8 @@ impl Context {
         caller: &Caller,
         request: &Request,
     ) -> Result<(), Refusal> {
-        self.calls
-            .add(call, caller, matches!(request, Request::TaskCall(_)))
+        let is_of_task = matches!(request, Request::TaskCall(_));
+        self.calls.add(call, caller, is_of_task)
     }
 
     pub(super) fn hang_up(&mut self, call: CallId) {
@@ -433,17 +466,16 @@ impl Context {
         self.ended.pop()
     }
 
-    /// Makes entries of the commands that wait, as far as there is room.
+    /// Proposes the waiting commands as entries, until none waits or too many entries are in flight.
     pub(super) fn propose_entries(&mut self) {
         let proposer = self.settings.proposer;
         let time_ms = self.log_ms();
         let wall_ms = self.wall_ms();
+
         while let Some((sequence, entry)) = self.proposals.next_entry(proposer, time_ms, wall_ms) {
             self.figures.proposed_entries += 1;
-            self.emit(Effect::Propose {
-                sequence,
-                data: proto::entry::encode(&entry),
-            });
+            let data = proto::entry::encode(&entry);
+            self.emit(Effect::Propose { sequence, data });
         }
     }
 

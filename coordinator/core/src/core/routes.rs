@@ -30,7 +30,7 @@ use crate::{
     workers::{execs::Execs, sessions::Sessions, specs::Specs, worker_calls},
 };
 
-/// The callers that may make a call. Among clients the call's [`Permission`] decides; a test holds every need to its
+/// The callers that may make a call. Among clients the call's [`Permission`] decides; a test holds every permission to its
 /// audience's line in `auth/authorization/audiences.txt`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Audience {
@@ -130,14 +130,20 @@ impl<T: HandlerResult> HandlerResult for Result<T, Refusal> {
     }
 }
 
-/// Reads rows of `Call(request) Audience Kind need => answer;`. The need may look at the request; an answer may use the parts of
-/// the core that are named in front, and who asks.
+/// Reads rows of `Call(request) Audience Kind permission => answer;`. The permission may depend on the request. The answer is a
+/// [`HandlerResult`], and may use the call's origin and the parts of the core that are named in front.
 macro_rules! calls {
-    (parts: $($part:ident)*; who asks: $origin:ident;
+    (parts: $($part:ident)*; origin: $origin:ident;
      $($call:ident($request:pat) $audience:ident $kind:ident $permission:expr => $answer:expr;)*) => {
-        pub(crate) fn row(request: &Request) -> (Audience, Kind) {
+        pub(crate) fn audience_of(request: &Request) -> Audience {
             match request {
-                $(Request::$call(_) => (Audience::$audience, Kind::$kind),)*
+                $(Request::$call(_) => Audience::$audience,)*
+            }
+        }
+
+        pub(super) fn kind_of(request: &Request) -> Kind {
+            match request {
+                $(Request::$call(_) => Kind::$kind,)*
             }
         }
 
@@ -172,6 +178,7 @@ macro_rules! calls {
             pub(super) fn run_handler(&mut self, $origin: CallOrigin, request: Request) {
                 let call = $origin.call;
                 $(let $part = &mut *self.$part;)*
+
                 let given = match request {
                     $(Request::$call($request) => $answer.give(self.context, call),)*
                 };
@@ -185,12 +192,12 @@ macro_rules! calls {
 
 calls! {
     parts: context specs sessions history consistency inputs execs logs watches streams rate_limiter pools progress schedules;
-    who asks: origin;
+    origin: origin;
 
     SubmitJob(asked)      Submitters Write Permission::submit(asked.spec.as_deref()) =>
-        requests::alone(asked).and_then(|asked| requests::submit(context, (consistency, rate_limiter), &origin, asked));
+        requests::single_job(asked).and_then(|asked| requests::submit(context, consistency, rate_limiter, &origin, asked));
     SubmitJobs(asked)     Submitters Write Permission::submit(&asked.specs) =>
-        requests::submit(context, (consistency, rate_limiter), &origin, asked)
+        requests::submit(context, consistency, rate_limiter, &origin, asked)
             .and_then(|submit| context.propose(submit, Waiter::Jobs(origin.call)));
     StreamConnect(_)      AnySubmitter Write Permission::SubmitSomewhere => streams.connected(origin);
     UploadBlob(asked)     AnySubmitter Write Permission::SubmitSomewhere => requests::upload_blob(context, consistency, &origin, asked);
@@ -336,7 +343,11 @@ fn unwrapped(request: &Request) -> Option<&Request> {
 
 /// The roles that may make this call. The front asks before it relays, and the leader asks again.
 pub fn allows(request: &Request) -> &'static [Role] {
-    let roles = unwrapped(request).map_or(&[][..], |asked| row(asked).0.roles());
+    let Some(inner) = unwrapped(request) else {
+        return &[];
+    };
+    let roles = audience_of(inner).roles();
+
     match request {
         // A worker may forward only requests that are open to clients.
         Request::TaskCall(_) if roles.contains(&Role::Client) => &[Role::Worker],
@@ -348,7 +359,7 @@ pub fn allows(request: &Request) -> &'static [Role] {
 
 /// Whether any coordinator may answer.
 pub fn answered_anywhere(request: &Request) -> bool {
-    unwrapped(request).is_some_and(|asked| row(asked).1 == Kind::Read)
+    unwrapped(request).is_some_and(|inner| kind_of(inner) == Kind::Read)
 }
 
 fn not_here() -> Result<(), Refusal> {

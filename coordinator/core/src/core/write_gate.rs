@@ -13,7 +13,7 @@ use proto::{
 
 use super::{
     context::Context,
-    routes::{Kind, allows, row},
+    routes::{Kind, allows, kind_of},
 };
 use crate::{messages::CallId, refusal};
 
@@ -48,13 +48,16 @@ impl WriteGate {
         if !is_users_write(request) {
             return true;
         }
-        let is_open = self.is_open(context);
-        if !is_open {
+        if !self.is_open(context) {
             context.finish(call, Err(unconfirmed()));
-        } else if context.calls().contains(call) {
+            return false;
+        }
+
+        // The write is ended if it is still open at the deadline.
+        if context.calls().contains(call) {
             self.open.insert(call);
         }
-        is_open
+        true
     }
 
     /// Ends the open writes once the deadline has passed. They may still commit, as after a change of leader.
@@ -80,7 +83,7 @@ fn is_users_write(request: &Request) -> bool {
             .is_some_and(is_users_write),
         // These serve attempts that are already running, and promise nothing that outlives them.
         Request::ReportProgress(_) | Request::WriteInput(_) | Request::ExecTask(_) => false,
-        request => row(request).1 == Kind::Write && allows(request).contains(&Role::Client),
+        request => kind_of(request) == Kind::Write && allows(request).contains(&Role::Client),
     }
 }
 

@@ -13,10 +13,20 @@ use crate::{
 const SUBMIT_COST: u64 = 1_000;
 /// From this number of buckets on, those unused for a second are dropped.
 const PRUNE_THRESHOLD: usize = 1_000;
+/// A bucket that is unused for this long is full again, like a new one.
+const REFILL_MS: u64 = 1_000;
 
 /// Token buckets of recent submitters, by queue and owner. Only the leader uses them; they are not replicated.
 #[derive(Debug, Default)]
-pub(crate) struct SubmitRateLimiter(BTreeMap<(String, String), TokenBucket>);
+pub(crate) struct SubmitRateLimiter {
+    buckets: BTreeMap<Submitter, TokenBucket>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Submitter {
+    queue: String,
+    owner: String,
+}
 
 #[derive(Debug)]
 struct TokenBucket {
@@ -33,40 +43,55 @@ impl SubmitRateLimiter {
         owner: &str,
         queues: BTreeSet<&str>,
     ) -> Result<(), Refusal> {
-        queues.into_iter().try_for_each(|queue| {
-            let most = context.state().max_submits(queue, owner);
-            if most == 0 || self.try_take(queue, owner, u64::from(most), context.now_ms()) {
-                return Ok(());
+        for queue in queues {
+            let per_second = context.state().max_submits(queue, owner);
+            let is_limited = per_second > 0;
+
+            if is_limited && !self.try_take(queue, owner, per_second.into(), context.now_ms()) {
+                let message = format!(
+                    "`{owner}` submits to queue `{queue}` more than {per_second} times a second"
+                );
+                let hint = "submit many jobs in one call, or the tasks of an array";
+                return Err(refusal::refusal(
+                    Code::ResourceExhausted,
+                    ErrorReason::TooOften,
+                    message,
+                    hint,
+                ));
             }
-            let message =
-                format!("`{owner}` submits to queue `{queue}` more than {most} times a second");
-            let hint = "submit many jobs in one call, or the tasks of an array";
-            Err(refusal::refusal(
-                Code::ResourceExhausted,
-                ErrorReason::TooOften,
-                message,
-                hint,
-            ))
-        })
+        }
+        Ok(())
     }
 
-    fn try_take(&mut self, queue: &str, owner: &str, most: u64, now_ms: u64) -> bool {
-        if self.0.len() >= PRUNE_THRESHOLD {
-            self.0
-                .retain(|_, pace| now_ms.saturating_sub(pace.at_ms) < 1_000);
+    /// Takes one submit out of an owner's bucket, which holds the submits of one second. Returns false if less is left.
+    fn try_take(&mut self, queue: &str, owner: &str, per_second: u64, now_ms: u64) -> bool {
+        if self.buckets.len() >= PRUNE_THRESHOLD {
+            self.buckets
+                .retain(|_, bucket| now_ms.saturating_sub(bucket.at_ms) < REFILL_MS);
         }
-        let pace = self.0.entry((queue.to_owned(), owner.to_owned()));
-        let pace = pace.or_insert(TokenBucket {
-            left: most * SUBMIT_COST,
+
+        let full = per_second * SUBMIT_COST;
+        let submitter = Submitter {
+            queue: queue.to_owned(),
+            owner: owner.to_owned(),
+        };
+        let bucket = self.buckets.entry(submitter).or_insert(TokenBucket {
+            left: full,
             at_ms: now_ms,
         });
-        // A rate of `most` submits a second is `most` thousandths a millisecond.
-        let grown = now_ms.saturating_sub(pace.at_ms).saturating_mul(most);
-        pace.left = pace.left.saturating_add(grown).min(most * SUBMIT_COST);
-        pace.at_ms = now_ms;
-        let try_take = pace.left >= SUBMIT_COST;
-        pace.left -= if try_take { SUBMIT_COST } else { 0 };
-        try_take
+
+        // A rate of N submits a second is N thousandths a millisecond.
+        let refill = now_ms
+            .saturating_sub(bucket.at_ms)
+            .saturating_mul(per_second);
+        bucket.left = bucket.left.saturating_add(refill).min(full);
+        bucket.at_ms = now_ms;
+
+        if bucket.left < SUBMIT_COST {
+            return false;
+        }
+        bucket.left -= SUBMIT_COST;
+        true
     }
 }
 
@@ -96,6 +121,6 @@ mod tests {
         (0..PRUNE_THRESHOLD)
             .for_each(|one| assert!(rate_limiter.try_take("q", &one.to_string(), 1, 0)));
         assert!(rate_limiter.try_take("q", "ann", 1, 1_000));
-        assert!(rate_limiter.0.len() == 1);
+        assert!(rate_limiter.buckets.len() == 1);
     }
 }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use proto::{
     internal::{
-        Caller, CancelTasks, JobSubmission, JobSubmissions, PutBlob, Refusal, RemoveJob, Request,
-        RequeueTasks, SetHold, SubmitJobs, command::Command, dependency::On,
+        Caller, CancelTasks, Dependency, JobSubmission, JobSubmissions, PutBlob, Refusal,
+        RemoveJob, Request, RequeueTasks, SetHold, SubmitJobs, command::Command, dependency::On,
     },
     ranges::{Effort, Unselected},
     v1::{self, IndexRange},
@@ -22,8 +22,11 @@ use crate::{
     refusal::{self, invalid},
 };
 
-/// A submit of one job.
-pub(crate) fn alone(request: v1::SubmitJobRequest) -> Result<v1::SubmitJobsRequest, Refusal> {
+/// The most bytes that a job's tag and length add to a part of a submit.
+const JOB_FRAMING_BYTES: usize = 8;
+
+/// Converts a submit of one job to the general form.
+pub(crate) fn single_job(request: v1::SubmitJobRequest) -> Result<v1::SubmitJobsRequest, Refusal> {
     let spec = request
         .spec
         .ok_or_else(|| invalid("spec", "the job is missing", "send a JobSpec"))?;
@@ -34,130 +37,159 @@ pub(crate) fn alone(request: v1::SubmitJobRequest) -> Result<v1::SubmitJobsReque
     })
 }
 
+/// Validates a submit, and returns its command. The jobs of a large submit are proposed here, ahead of the command.
 pub(crate) fn submit(
     context: &mut Context,
-    (consistency, rate_limiter): (&ConsistencyChecker, &mut SubmitRateLimiter),
+    consistency: &ConsistencyChecker,
+    rate_limiter: &mut SubmitRateLimiter,
     origin: &CallOrigin,
     request: v1::SubmitJobsRequest,
 ) -> Result<Command, Refusal> {
-    let mut command = submission(context, (consistency, rate_limiter), origin, request)?;
-    store_parts(context, &origin.caller.name, &mut command)?;
-    Ok(Command::SubmitJobs(command))
+    let owner = &origin.caller.name;
+    let submit = admit_jobs(context, origin, request)?;
+    check_submit_size(&submit)?;
+
+    // The state wants a whole command. Wrapping and unwrapping the submit saves a clone of its jobs.
+    let command = Command::SubmitJobs(submit);
+    let is_repeat = context.state().was_answered(&command);
+    let Command::SubmitJobs(mut submit) = command else {
+        unreachable!("it was made above")
+    };
+
+    // A repeat of an accepted submit adds no work, so it is answered even while new work is refused.
+    if !is_repeat {
+        consistency.check_new_work(context)?;
+        let queues = submit.jobs.iter().map(|job| &*job.queue).collect();
+        rate_limiter.take(context, owner, queues)?;
+    }
+
+    if submit.encoded_len() > limits::MAX_COMMAND_BYTES {
+        let jobs = std::mem::take(&mut submit.jobs);
+        submit.parts = propose_parts(context, owner, jobs)?;
+    }
+    Ok(Command::SubmitJobs(submit))
 }
 
-/// Sends the jobs of a submit that is too large for an entry ahead of it.
-fn store_parts(context: &mut Context, owner: &str, submit: &mut SubmitJobs) -> Result<(), Refusal> {
-    if submit.encoded_len() <= limits::MAX_COMMAND_BYTES {
-        return Ok(());
-    }
-    let mut part = JobSubmissions::default();
-    let mut bytes = 0;
-    let mut parts = Vec::new();
-    for job in std::mem::take(&mut submit.jobs) {
-        // Tag and length of the job within its part.
-        let size = job.encoded_len() + 8;
-        if bytes + size > limits::MAX_PART_BYTES && !part.jobs.is_empty() {
-            parts.push(std::mem::take(&mut part));
-            bytes = 0;
-        }
-        bytes += size;
-        part.jobs.push(job);
-    }
-    parts.push(part);
-    let parts: Vec<(Bytes, blake3::Hash)> = parts
-        .iter()
-        .map(|part| {
-            let data = Bytes::from(part.encode_to_vec());
-            let hash = blake3::hash(&data);
-            (data, hash)
-        })
-        .collect();
-    // Nobody waits for the outcome of a part, so the owner's blob share is checked now. Parts that an earlier try of
-    // this submit stored are not counted.
-    let missing = parts
-        .iter()
-        .filter(|(_, hash)| context.state().blob(hash.as_bytes()).is_none());
-    let bytes = missing.map(|(data, _)| data.len() as u64).sum();
-    context.state().check_blobs(owner, bytes)?;
-    for (data, hash) in parts {
-        submit.parts.push(Bytes::copy_from_slice(hash.as_bytes()));
-        let put = context.propose(put_blob(context.state(), owner, data), Waiter::Nobody);
-        put.map_err(|_| refusal::overloaded("submits"))?;
-    }
-    Ok(())
-}
-
-fn submission(
+/// Validates the jobs of a request and their dependencies, and converts them for the scheduler.
+fn admit_jobs(
     context: &Context,
-    (consistency, rate_limiter): (&ConsistencyChecker, &mut SubmitRateLimiter),
     origin: &CallOrigin,
     mut request: v1::SubmitJobsRequest,
 ) -> Result<SubmitJobs, Refusal> {
-    let mut effort = Effort::of_a_request();
-    if request.specs.is_empty() || request.specs.len() > limits::JOBS_IN_A_SUBMIT {
+    let count = request.specs.len();
+    if count == 0 || count > limits::JOBS_IN_A_SUBMIT {
         let message = format!(
-            "{} jobs in one submit, 1 to {}",
-            request.specs.len(),
+            "{count} jobs in one submit, 1 to {}",
             limits::JOBS_IN_A_SUBMIT
         );
         return Err(invalid("specs", message, "split them into several submits"));
     }
     let stamp = stamp(origin, &mut request, |request| &mut request.request_id);
     steps::check(&request.specs)?;
-    let mut jobs = Vec::with_capacity(request.specs.len());
+
+    let mut effort = Effort::of_a_request();
+    let mut jobs = Vec::with_capacity(count);
     for spec in request.specs {
         jobs.push(submission::admit(spec, context, Some(origin), &mut effort)?);
     }
     add_edges(&mut jobs, request.edges)?;
-    let command = SubmitJobs {
+
+    Ok(SubmitJobs {
         request: stamp,
         jobs,
         parts: Vec::new(),
-    };
-    let bytes = command.encoded_len();
-    // A single job can't be split: it must fit into an entry.
-    let largest = command
-        .jobs
+    })
+}
+
+/// Refuses a submit that is too large as a whole, or that must be split into parts and has a job that fits into none.
+fn check_submit_size(submit: &SubmitJobs) -> Result<(), Refusal> {
+    let hint = "split them into several submits; put large scripts on S3";
+
+    let bytes = submit.encoded_len();
+    if bytes > limits::MAX_SUBMIT_BYTES {
+        let message = format!(
+            "the jobs take {bytes} bytes, {} at most",
+            limits::MAX_SUBMIT_BYTES
+        );
+        return Err(invalid("specs", message, hint));
+    }
+    if bytes <= limits::MAX_COMMAND_BYTES {
+        return Ok(());
+    }
+
+    let job_sizes = submit.jobs.iter().map(JobSubmission::encoded_len);
+    let largest = job_sizes.max().unwrap_or_default();
+    if largest > limits::MAX_PART_BYTES {
+        let message = format!(
+            "one job takes {largest} bytes, {} at most in a submit of this size",
+            limits::MAX_PART_BYTES
+        );
+        return Err(invalid("specs", message, hint));
+    }
+    Ok(())
+}
+
+/// Some jobs of a submit that is too large for one entry, encoded as a blob.
+struct SubmitPart {
+    data: Bytes,
+    hash: blake3::Hash,
+}
+
+impl SubmitPart {
+    fn encode(jobs: Vec<JobSubmission>) -> Self {
+        let data = Bytes::from(JobSubmissions { jobs }.encode_to_vec());
+        let hash = blake3::hash(&data);
+        Self { data, hash }
+    }
+}
+
+/// Proposes the jobs of a large submit as blobs, and returns the blobs' hashes in order.
+fn propose_parts(
+    context: &mut Context,
+    owner: &str,
+    jobs: Vec<JobSubmission>,
+) -> Result<Vec<Bytes>, Refusal> {
+    let parts = split_into_parts(jobs);
+
+    // Nobody waits for the outcome of a part, so the owner's blob share is checked now. Parts that an earlier try of
+    // this submit stored are not counted.
+    let state = context.state();
+    let new_bytes = parts
         .iter()
-        .map(JobSubmission::encoded_len)
-        .max()
-        .unwrap_or_default();
-    if bytes > limits::MAX_SUBMIT_BYTES
-        || (bytes > limits::MAX_COMMAND_BYTES && largest > limits::MAX_PART_BYTES)
-    {
-        let message = match bytes > limits::MAX_SUBMIT_BYTES {
-            true => format!(
-                "the jobs take {bytes} bytes, {} at most",
-                limits::MAX_SUBMIT_BYTES
-            ),
-            false => {
-                format!(
-                    "one job takes {largest} bytes, {} at most in a submit of this size",
-                    limits::MAX_PART_BYTES
-                )
-            }
-        };
-        return Err(invalid(
-            "specs",
-            message,
-            "split them into several submits; put large scripts on S3",
-        ));
+        .filter(|part| state.blob(part.hash.as_bytes()).is_none())
+        .map(|part| part.data.len() as u64)
+        .sum();
+    state.check_blobs(owner, new_bytes)?;
+
+    let mut hashes = Vec::new();
+    for part in parts {
+        hashes.push(Bytes::copy_from_slice(part.hash.as_bytes()));
+        let put = put_blob(context.state(), owner, part.data);
+        context
+            .propose(put, Waiter::Nobody)
+            .map_err(|_| refusal::overloaded("submits"))?;
     }
-    // A repeat of an accepted submit adds nothing to the log, and is answered with its jobs even now.
-    let command = Command::SubmitJobs(command);
-    let is_repeat = context.state().was_answered(&command);
-    let Command::SubmitJobs(command) = command else {
-        unreachable!("it was made above")
-    };
-    if !is_repeat {
-        consistency.check_new_work(context)?;
-        rate_limiter.take(
-            context,
-            &origin.caller.name,
-            command.jobs.iter().map(|job| &*job.queue).collect(),
-        )?;
+    Ok(hashes)
+}
+
+/// Splits jobs, in order, into parts of at most [`limits::MAX_PART_BYTES`]. Each part has at least one job.
+fn split_into_parts(jobs: Vec<JobSubmission>) -> Vec<SubmitPart> {
+    let mut parts = Vec::new();
+    let mut part_jobs = Vec::new();
+    let mut part_bytes = 0;
+
+    for job in jobs {
+        let job_bytes = job.encoded_len() + JOB_FRAMING_BYTES;
+        if part_bytes + job_bytes > limits::MAX_PART_BYTES && !part_jobs.is_empty() {
+            parts.push(SubmitPart::encode(std::mem::take(&mut part_jobs)));
+            part_bytes = 0;
+        }
+        part_bytes += job_bytes;
+        part_jobs.push(job);
     }
-    Ok(command)
+
+    parts.push(SubmitPart::encode(part_jobs));
+    parts
 }
 
 /// Adds the dependencies among the jobs of one request.
@@ -166,8 +198,8 @@ pub(crate) fn add_edges(
     edges: Vec<v1::submit_jobs_request::Edge>,
 ) -> Result<(), Refusal> {
     for edge in edges {
-        let known = edge.from < edge.to && (edge.to as usize) < jobs.len();
-        if !known {
+        let is_valid = edge.from < edge.to && (edge.to as usize) < jobs.len();
+        if !is_valid {
             let message = format!(
                 "the edge from {} to {} is not from an earlier job",
                 edge.from, edge.to
@@ -178,16 +210,12 @@ pub(crate) fn add_edges(
                 "list each job after its dependencies",
             ));
         }
-        let on = Some(On::Position(edge.from));
-        let condition = edge.condition;
-        let exit_codes = edge.exit_codes;
-        jobs[edge.to as usize]
-            .after
-            .push(proto::internal::Dependency {
-                on,
-                condition,
-                exit_codes,
-            });
+
+        jobs[edge.to as usize].after.push(Dependency {
+            on: Some(On::Position(edge.from)),
+            condition: edge.condition,
+            exit_codes: edge.exit_codes,
+        });
     }
     Ok(())
 }

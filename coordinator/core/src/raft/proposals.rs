@@ -13,6 +13,9 @@ use proto::internal::{Command, Entry, Refusal, command};
 
 use crate::{jobs::answers::TaskAnswer, limits, messages::CallId};
 
+/// The most bytes that a command's tag and length add to an entry.
+const COMMAND_FRAMING_BYTES: usize = 6;
+
 /// The receiver of a command's outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Waiter {
@@ -87,8 +90,8 @@ pub(crate) struct Proposals {
 impl Proposals {
     /// Puts a command that keeps work or sessions going in front of all submits.
     pub(crate) fn push_urgent(&mut self, command: command::Command, waiter: Waiter) {
-        let waiting = self.waiting(command, waiter);
-        self.urgent.extend(waiting);
+        let queued = self.admit(command, waiter);
+        self.urgent.extend(queued);
     }
 
     /// Queues a command at the back; `Err` when the queue is full.
@@ -100,17 +103,18 @@ impl Proposals {
         Ok(())
     }
 
-    /// A command with its size, or nothing when it is too large: then its waiter is among the refused.
-    fn waiting(&mut self, command: command::Command, waiter: Waiter) -> Option<QueuedCommand> {
+    /// Counts a command's bytes as waiting, and returns it for a queue. A command that is too large for an entry is
+    /// dropped instead, and its waiter is kept for [`Self::take_refused`].
+    fn admit(&mut self, command: command::Command, waiter: Waiter) -> Option<QueuedCommand> {
         let command = Command {
             command: Some(command),
         };
-        // The command's tag and length in the entry need at most six bytes more.
-        let size = command.encoded_len() + 6;
+        let size = command.encoded_len() + COMMAND_FRAMING_BYTES;
         if let Some(refused) = size::too_large(&command, size) {
             self.refused.push((waiter, refused));
             return None;
         }
+
         self.bytes += size;
         Some(QueuedCommand {
             command,
@@ -128,76 +132,86 @@ impl Proposals {
     /// include a submit.
     pub(crate) fn lonely_submits(&self, most: usize) -> Option<Vec<Command>> {
         let count = self.urgent.len() + self.ordinary.len();
-        if !self.in_flight.is_empty() || count > most || self.bytes >= limits::LARGE_ENTRY_BYTES {
+        if !self.in_flight.is_empty() || count > most || self.fills_large_entry() {
             return None;
         }
-        let commands: Vec<Command> = self
-            .urgent
+
+        let queued = self.urgent.iter().chain(&self.ordinary);
+        let commands: Vec<Command> = queued.map(|queued| queued.command.clone()).collect();
+        let has_submit = commands
             .iter()
-            .chain(&self.ordinary)
-            .map(|waiting| waiting.command.clone())
-            .collect();
-        let submits =
-            |command: &Command| matches!(command.command, Some(command::Command::SubmitJobs(_)));
-        commands.iter().any(submits).then_some(commands)
+            .any(|command| matches!(command.command, Some(command::Command::SubmitJobs(_))));
+
+        has_submit.then_some(commands)
+    }
+
+    fn fills_large_entry(&self) -> bool {
+        self.bytes >= limits::LARGE_ENTRY_BYTES
     }
 
     /// Queues a command at the back, ignoring the queue's size limit.
     pub(crate) fn push_last(&mut self, command: command::Command, waiter: Waiter) {
-        let waiting = self.waiting(command, waiter);
-        self.ordinary.extend(waiting);
+        let queued = self.admit(command, waiter);
+        self.ordinary.extend(queued);
     }
 
-    /// The next entry, when something waits and there is room for one.
+    /// Batches waiting commands into the next entry, and returns it with its sequence. `None` if no command waits, or
+    /// too many entries are in flight.
     pub(crate) fn next_entry(
         &mut self,
         proposer: u64,
         time_ms: u64,
         wall_ms: i64,
     ) -> Option<(u64, Entry)> {
-        let large = self.bytes >= limits::LARGE_ENTRY_BYTES;
-        let capacity = if large {
-            limits::MAX_IN_FLIGHT_ENTRIES
-        } else {
-            limits::MAX_IN_FLIGHT_SMALL_ENTRIES
-        };
-        if self.in_flight.len() >= capacity || (self.urgent.is_empty() && self.ordinary.is_empty())
-        {
+        let is_empty = self.urgent.is_empty() && self.ordinary.is_empty();
+        if is_empty || self.in_flight.len() >= self.max_in_flight() {
             return None;
         }
+
         let mut commands = Vec::new();
         let mut waiters = Vec::new();
-        let mut size = 0_usize;
-        loop {
-            let queue = if self.urgent.is_empty() {
-                &mut self.ordinary
-            } else {
-                &mut self.urgent
-            };
-            let fits = |next: &mut QueuedCommand| {
-                commands.is_empty() || size + next.size <= limits::MAX_ENTRY_BYTES
-            };
-            let Some(next) = queue.pop_front_if(fits) else {
-                break;
-            };
-            size += next.size;
-            commands.push(next.command);
-            waiters.push(next.waiter);
+        let mut entry_bytes = 0;
+        while let Some(queued) = self.pop_if_it_fits(entry_bytes) {
+            entry_bytes += queued.size;
+            commands.push(queued.command);
+            waiters.push(queued.waiter);
         }
-        self.bytes -= size;
+        self.bytes -= entry_bytes;
+
         self.next_sequence += 1;
         let sequence = self.next_sequence;
         self.in_flight.push_back(InFlight { sequence, waiters });
-        Some((
+
+        let entry = Entry {
+            proposer,
             sequence,
-            Entry {
-                proposer,
-                sequence,
-                time_ms,
-                wall_ms,
-                commands,
-            },
-        ))
+            time_ms,
+            wall_ms,
+            commands,
+        };
+        Some((sequence, entry))
+    }
+
+    /// The limit on entries in flight. It is lower while few bytes wait, so that small commands gather into batches.
+    fn max_in_flight(&self) -> usize {
+        if self.fills_large_entry() {
+            limits::MAX_IN_FLIGHT_ENTRIES
+        } else {
+            limits::MAX_IN_FLIGHT_SMALL_ENTRIES
+        }
+    }
+
+    /// Takes the next command, urgent ones first, if an entry of `entry_bytes` has space for it. An empty entry takes any.
+    fn pop_if_it_fits(&mut self, entry_bytes: usize) -> Option<QueuedCommand> {
+        let queue = if self.urgent.is_empty() {
+            &mut self.ordinary
+        } else {
+            &mut self.urgent
+        };
+
+        queue.pop_front_if(|next| {
+            entry_bytes == 0 || entry_bytes + next.size <= limits::MAX_ENTRY_BYTES
+        })
     }
 
     /// The waiters of an applied entry, one for each of its commands, and those of entries that it passed over.
@@ -217,14 +231,16 @@ impl Proposals {
 
     /// The waiters of an entry that will never be committed.
     pub(crate) fn dropped(&mut self, sequence: u64) -> Vec<Waiter> {
-        let position = self
+        let Some(position) = self
             .in_flight
             .iter()
-            .position(|in_flight| in_flight.sequence == sequence);
-        position
-            .and_then(|position| self.in_flight.remove(position))
-            .map(|in_flight| in_flight.waiters)
-            .unwrap_or_default()
+            .position(|entry| entry.sequence == sequence)
+        else {
+            return Vec::new();
+        };
+
+        let entry = self.in_flight.remove(position).expect("it was found above");
+        entry.waiters
     }
 
     /// Leadership is gone: all waiters, of entries whose fate is unknown and of commands that were never proposed.

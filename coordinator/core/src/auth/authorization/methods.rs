@@ -11,7 +11,7 @@ use super::{
     Grant, Rights, RoleBinding, UserRole,
     tests::{bob, state, whose},
 };
-use crate::core::{allows, permission_for, row};
+use crate::core::{allows, audience_of, permission_for};
 
 /// All messages, by their full names.
 fn messages() -> BTreeMap<String, DescriptorProto> {
@@ -92,7 +92,7 @@ fn every_call_says_who_may_make_it() {
                 jobs
             }
         };
-        let audience = format!("{:?}", row(&calls[0]).0);
+        let audience = format!("{:?}", audience_of(&calls[0]));
         let expected = table.iter().find(|line| line[0] == audience).unwrap();
         assert_eq!(
             table[0].iter().map(allowed).collect::<Vec<_>>(),
