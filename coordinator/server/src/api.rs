@@ -29,7 +29,7 @@ use futures::{Stream, stream};
 use proto::{
     ErrorReason,
     internal::{
-        AuditRequest, CallRequest, CheckAdminRequest, MarkRequest, TaskCall, call_request,
+        AuditRequest, CallRequest, Caller, CheckAdminRequest, MarkRequest, TaskCall, call_request,
         call_response,
     },
     v1::{AttemptKey, GetFairShareRequest, Role},
@@ -38,7 +38,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Extensions, Response, Status};
 
 use self::{
-    calls::{Call, LeaderRoute, Sink, overloaded, wrong_role},
+    calls::{Call, CoreHandle, LeaderRoute, Sink, overloaded, wrong_role},
     memory_budget::{Account, BudgetGuard},
     relay::RelayError,
 };
@@ -54,6 +54,8 @@ use stored::Stored;
 const STREAM_WAIT: Duration = Duration::from_secs(3);
 /// A client's longest wait for a leader. It is short, so that callers with tight deadlines learn the cause.
 pub const CALL_WAIT: Duration = Duration::from_millis(750);
+/// The pause before a call that a new leader couldn't take yet is made again.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A mark that takes longer counts as not committed.
 const MARK_WAIT: Duration = Duration::from_secs(1);
 /// Answers of at least this many bytes are charged until sent; smaller ones fit into the connection's buffers.
@@ -100,20 +102,25 @@ impl Frontend {
     ) -> Result<call_response::Response, Status> {
         let deadline = Instant::now() + CALL_WAIT;
         let mut anywhere = answered_anywhere(&request);
+
         loop {
             let mut call = self
                 .open_until(extensions, request.clone(), anywhere, deadline)
                 .await?;
-            match call.next().await {
+            let refused = match call.next().await {
                 Some(Ok(response)) => return Ok(response),
-                Some(Err(refused)) if is_early(&refused.reason) && Instant::now() < deadline => {
-                    // This member may be too far behind, which the leader never is.
-                    anywhere = false;
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-                Some(Err(refused)) => return Err(status::from_refusal(&refused)),
+                Some(Err(refused)) => refused,
                 None => return Err(status::internal("the call ended without an answer")),
+            };
+
+            let may_retry = is_early(&refused.reason) && Instant::now() < deadline;
+            if !may_retry {
+                return Err(status::from_refusal(&refused));
             }
+
+            // The retry goes to the leader: this member may be too far behind, which the leader never is.
+            anywhere = false;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -123,16 +130,19 @@ impl Frontend {
         extensions: &Extensions,
         request: call_request::Request,
     ) -> Result<Call, Status> {
-        let wait = if matches!(request, call_request::Request::WorkerConnect(_)) {
+        let wait = if is_session(&request) {
             STREAM_WAIT
         } else {
             CALL_WAIT
         };
+        let deadline = Instant::now() + wait;
         let anywhere = answered_anywhere(&request);
-        self.open_until(extensions, request, anywhere, Instant::now() + wait)
+
+        self.open_until(extensions, request, anywhere, deadline)
             .await
     }
 
+    /// Checks that the caller's kind of certificate may make the call, and opens it with [`route`].
     async fn open_until(
         &self,
         extensions: &Extensions,
@@ -141,7 +151,6 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<Call, Status> {
         let identity = identity(extensions)?;
-        let account = account(extensions);
         let request = match extensions.get::<AttemptKey>() {
             Some(attempt) => of_task(*attempt, request),
             None => request,
@@ -149,18 +158,16 @@ impl Frontend {
         if !allows(&request).contains(&identity.role) {
             return Err(status::from_refusal(&wrong_role(&identity.name)));
         }
+
         // A session gets an account of its own: its instructions are bounded by what its worker may be granted.
-        let is_session = matches!(request, call_request::Request::WorkerConnect(_));
-        let account = if is_session { Arc::default() } else { account };
-        route(
-            &*self.member.running()?,
-            &identity,
-            &account,
-            request,
-            anywhere,
-            deadline,
-        )
-        .await
+        let account: Arc<Account> = if is_session(&request) {
+            Arc::default()
+        } else {
+            account(extensions)
+        };
+
+        let running = self.member.running()?;
+        route(&running, &identity, &account, request, anywhere, deadline).await
     }
 
     /// Authorizes a call that bypasses the core. Only the core knows whether a worker holds the attempt that it names,
@@ -202,9 +209,11 @@ impl Frontend {
         let (Ok(running), Ok(caller)) = (self.member.running(), identity(extensions)) else {
             return;
         };
-        let reason = refused
-            .map(|why| status::reason(why).unwrap_or_else(|| ErrorReason::Failed.to_string()))
-            .unwrap_or_default();
+
+        let reason = match refused {
+            Some(why) => status::reason(why).unwrap_or_else(|| ErrorReason::Failed.to_string()),
+            None => String::new(),
+        };
         let call = call.to_owned();
         let target = format!("{target:.128}");
         tracing::info!(
@@ -215,6 +224,7 @@ impl Frontend {
             reason,
             "an admin's call"
         );
+
         let request = call_request::Request::Audit(AuditRequest {
             caller: Some(caller.caller()),
             call,
@@ -224,13 +234,14 @@ impl Frontend {
         let own = Identity::of_coordinator(running.name_of(running.id()));
         let deadline = Instant::now() + STREAM_WAIT;
         tokio::spawn(timeout_at(deadline, async move {
-            route(&running, &own, &Arc::default(), request, false, deadline)
-                .await
-                .ok()?
-                .next()
-                .await
+            ask_leader(&running, &own, request, deadline).await
         }));
     }
+}
+
+/// Whether the call is a worker's stream for its session.
+fn is_session(request: &call_request::Request) -> bool {
+    matches!(request, call_request::Request::WorkerConnect(_))
 }
 
 /// Whether a refusal usually ends within moments of an election.
@@ -270,14 +281,12 @@ fn account(extensions: &Extensions) -> Arc<Account> {
         .unwrap_or_default()
 }
 
-/// Charges a large answer to its caller's account until it has been sent.
+/// Wraps an answer of `bytes` in a response. A large one is charged to its caller's account until it has been sent.
 fn weighed<T>(extensions: &Extensions, answer: T, bytes: usize) -> Result<Response<T>, Status> {
-    let held = (bytes >= LARGE_ANSWER)
-        .then(|| BudgetGuard::new(&account(extensions), bytes))
-        .transpose()?;
     let mut response = Response::new(answer);
-    if let Some(held) = held {
-        response.extensions_mut().insert(Arc::new(held));
+    if bytes >= LARGE_ANSWER {
+        let guard = BudgetGuard::new(&account(extensions), bytes)?;
+        response.extensions_mut().insert(Arc::new(guard));
     }
     Ok(response)
 }
@@ -293,8 +302,8 @@ fn of_task(attempt: AttemptKey, request: call_request::Request) -> call_request:
     }))
 }
 
-/// Hands a call to the core that leads, here or behind a relay, or with `anywhere` to the one here, whoever leads; waits
-/// for a leader until `deadline`.
+/// Opens a call at the leader: at this member's core if it leads, and otherwise through the relay. With `anywhere`, a
+/// follower's own core takes the call too. Waits for a leader until `deadline`.
 pub async fn route(
     running: &Running,
     identity: &Identity,
@@ -306,31 +315,27 @@ pub async fn route(
     let mut leadership = running.leadership();
     let mut links = running.links();
     let mut caller = identity.caller();
+
     loop {
-        let leads = *leadership.borrow_and_update();
+        let current = *leadership.borrow_and_update();
         let link = links.borrow_and_update().clone();
-        let core = &running.core;
-        if leads.leading || (anywhere && leads.leader.is_some() && !core.is_held_up()) {
-            let (sender, answers) = Call::channel(account);
-            let (call, lane) = core
-                .open(caller, request, Sink::Caller(sender))
-                .map_err(|refused| status::from_refusal(&refused))?;
-            return Ok(Call::new(
-                answers,
-                LeaderRoute::Own {
-                    core: core.clone(),
-                    call,
-                    lane,
-                },
-            ));
+
+        let follower_may_answer =
+            anywhere && current.leader.is_some() && !running.core.is_held_up();
+        if current.leading || follower_may_answer {
+            return open_here(&running.core, caller, request, account);
         }
-        if let Some(link) = link.filter(|link| link.term == leads.term) {
+
+        // A link of an earlier term leads to a former leader.
+        if let Some(link) = link.filter(|link| link.term == current.term) {
             match link.open(caller, request, account) {
                 Ok(call) => return Ok(call),
                 Err(RelayError::Full) => return Err(status::from_refusal(&overloaded())),
-                Err(RelayError::Broken(back)) => (caller, request) = *back,
+                // The call comes back, and waits for the next link.
+                Err(RelayError::Broken(returned)) => (caller, request) = *returned,
             }
         }
+
         tokio::select! {
             changed = leadership.changed() => changed.map_err(|_| status::no_leader())?,
             changed = links.changed() => changed.map_err(|_| status::no_leader())?,
@@ -339,28 +344,53 @@ pub async fn route(
     }
 }
 
+/// Opens a call at this member's own core.
+fn open_here(
+    core: &CoreHandle,
+    caller: Caller,
+    request: call_request::Request,
+    account: &Arc<Account>,
+) -> Result<Call, Status> {
+    let (sender, answers) = Call::channel(account);
+    let (call, lane) = core
+        .open(caller, request, Sink::Caller(sender))
+        .map_err(|refused| status::from_refusal(&refused))?;
+
+    let leader_route = LeaderRoute::Own {
+        core: core.clone(),
+        call,
+        lane,
+    };
+    Ok(Call::new(answers, leader_route))
+}
+
 /// Commits a mark, at which every member notes its digest, and returns its index. `None` without a leader.
 pub async fn mark(running: &Running) -> Option<u64> {
     let identity = Identity::of_coordinator(running.name_of(running.id()));
+    let request = call_request::Request::Mark(MarkRequest {});
     let deadline = Instant::now() + MARK_WAIT;
-    let asked = async {
-        let request = call_request::Request::Mark(MarkRequest {});
-        let mut call = route(
-            running,
-            &identity,
-            &Arc::default(),
-            request,
-            false,
-            deadline,
-        )
-        .await
-        .ok()?;
-        match call.next().await? {
-            Ok(call_response::Response::Mark(mark)) => Some(mark.index),
-            _ => None,
-        }
-    };
-    timeout_at(deadline, asked).await.ok().flatten()
+
+    let answer = ask_leader(running, &identity, request, deadline);
+    match timeout_at(deadline, answer).await {
+        Ok(Some(call_response::Response::Mark(mark))) => Some(mark.index),
+        _ => None,
+    }
+}
+
+/// Makes a unary call of this coordinator's own at the leader. `None` if it is refused, or no leader is found in time.
+async fn ask_leader(
+    running: &Running,
+    identity: &Identity,
+    request: call_request::Request,
+    deadline: Instant,
+) -> Option<call_response::Response> {
+    let account: Arc<Account> = Arc::default();
+    let anywhere = false;
+    let opened = route(running, identity, &account, request, anywhere, deadline).await;
+
+    let mut call = opened.ok()?;
+    let answer = call.next().await?;
+    answer.ok()
 }
 
 /// The messages of a call, as `pick` reads them.
@@ -376,10 +406,12 @@ fn answers<T: Send + 'static>(
                 return Ok::<_, Status>(None);
             };
             let response = response.map_err(|refused| status::from_refusal(&refused))?;
+
             // The core sends watches and logs no faster than they are taken.
             if matches!(response, WatchJobs(_) | ReadLogs(_) | StoredLog(_)) {
                 call.taken();
             }
+
             let message =
                 pick(response).ok_or_else(|| status::internal("an answer of another kind"))?;
             Ok(Some((message, (call, pick))))

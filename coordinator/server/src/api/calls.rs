@@ -35,6 +35,9 @@ const WAITING_ANSWERS: usize = 1_024;
 const WAITING_BYTES: usize = 16 << 20;
 /// The byte limit for a worker's instructions, which may hold hundreds of jobs, each with a long script.
 const WORKER_BYTES: usize = 256 << 20;
+/// The bytes that the core's inbox is charged for a new call, and for a further message, beyond their own size.
+const CALL_OVERHEAD_BYTES: usize = 256;
+const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
 /// One delivery to a caller. Boxed, because channels reserve room for many at once.
 #[derive(Debug)]
@@ -59,8 +62,14 @@ pub enum Sink {
 
 /// The sending end for a caller that is connected to this process.
 pub struct AnswerSender {
-    sender: mpsc::Sender<(Delivery, usize)>,
+    sender: mpsc::Sender<QueuedDelivery>,
     waiting: Arc<AnswerBacklog>,
+}
+
+/// A delivery that waits for its caller, and the bytes that it is charged meanwhile.
+struct QueuedDelivery {
+    delivery: Delivery,
+    bytes: usize,
 }
 
 /// The state of a caller's unread answers.
@@ -72,14 +81,18 @@ struct AnswerBacklog {
 }
 
 impl AnswerSender {
-    /// Queues an answer; false if the caller is gone or its queue is full.
+    /// Queues an answer. Returns false, and marks the call as cut off, if the caller is gone or its queue is full.
     pub fn deliver(&self, delivery: Delivery) -> bool {
-        let (bytes, most) = weigh(&delivery);
-        let sent = self.waiting.add(bytes, most) && self.sender.try_send((delivery, bytes)).is_ok();
-        if !sent {
-            self.waiting.cut.store(true, Ordering::Relaxed);
+        let bytes = charged_bytes(&delivery);
+        let is_charged = self.waiting.add(bytes, max_waiting_bytes(&delivery));
+
+        let queued = QueuedDelivery { delivery, bytes };
+        if is_charged && self.sender.try_send(queued).is_ok() {
+            return true;
         }
-        sent
+
+        self.waiting.cut.store(true, Ordering::Relaxed);
+        false
     }
 }
 
@@ -92,34 +105,44 @@ impl Sink {
                 if matches!(delivery, Delivery::End(_)) {
                     calls.remove(*call);
                 }
-                let frame = match delivery {
-                    Delivery::Message(response) => {
-                        relay_down::Frame::Response(proto::internal::CallResponse {
-                            response: Some(*response),
-                        })
-                    }
-                    Delivery::End(refusal) => relay_down::Frame::Finish(Finish {
-                        refusal: refusal.map(|boxed| *boxed),
-                    }),
-                };
                 down.send(RelayDown {
                     call: *call,
-                    frame: Some(frame),
+                    frame: Some(relay_frame(delivery)),
                 })
             }
         }
     }
 }
 
+fn relay_frame(delivery: Delivery) -> relay_down::Frame {
+    match delivery {
+        Delivery::Message(response) => relay_down::Frame::Response(proto::internal::CallResponse {
+            response: Some(*response),
+        }),
+        Delivery::End(refusal) => relay_down::Frame::Finish(Finish {
+            refusal: refusal.map(|boxed| *boxed),
+        }),
+    }
+}
+
 impl AnswerBacklog {
-    fn add(&self, bytes: usize, most: usize) -> bool {
-        let before = self.bytes.load(Ordering::Relaxed);
-        let has_space =
-            bytes == 0 || ((before == 0 || before + bytes <= most) && self.account.take(bytes));
-        if has_space {
-            self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    /// Charges an answer to this backlog and to the caller's account. Returns false if either has no space for it.
+    fn add(&self, bytes: usize, max_waiting_bytes: usize) -> bool {
+        if bytes == 0 {
+            return true;
         }
-        has_space
+
+        // An empty backlog takes an answer of any size.
+        let waiting_bytes = self.bytes.load(Ordering::Relaxed);
+        if waiting_bytes > 0 && waiting_bytes + bytes > max_waiting_bytes {
+            return false;
+        }
+        if !self.account.take(bytes) {
+            return false;
+        }
+
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        true
     }
 
     fn read(&self, bytes: usize) {
@@ -134,17 +157,28 @@ impl Drop for AnswerBacklog {
     }
 }
 
-/// The bytes that a message is charged, and the limit for its kind. Unary answers don't queue up and count as 0.
-fn weigh(delivery: &Delivery) -> (usize, usize) {
+/// The bytes that a delivery is charged while it waits. Unary answers don't queue up and count as 0.
+fn charged_bytes(delivery: &Delivery) -> usize {
     let Delivery::Message(response) = delivery else {
-        return (0, WAITING_BYTES);
+        return 0;
     };
+
     match &**response {
-        Response::WatchJobs(message) => (message.encoded_len(), WAITING_BYTES),
-        Response::ReadLogs(message) => (message.data.len(), WAITING_BYTES),
-        Response::StreamJobs(message) => (message.encoded_len(), WAITING_BYTES),
-        Response::Coordinator(message) => (message.encoded_len(), WORKER_BYTES),
-        _ => (0, WAITING_BYTES),
+        Response::WatchJobs(message) => message.encoded_len(),
+        Response::ReadLogs(message) => message.data.len(),
+        Response::StreamJobs(message) => message.encoded_len(),
+        Response::Coordinator(message) => message.encoded_len(),
+        _ => 0,
+    }
+}
+
+/// The most bytes that may wait for the receiver of this delivery: a worker, or any other caller.
+fn max_waiting_bytes(delivery: &Delivery) -> usize {
+    match delivery {
+        Delivery::Message(response) if matches!(**response, Response::Coordinator(_)) => {
+            WORKER_BYTES
+        }
+        _ => WAITING_BYTES,
     }
 }
 
@@ -188,25 +222,26 @@ impl CoreHandle {
         request: call_request::Request,
         sink: Sink,
     ) -> Result<(CallId, Lane), Refusal> {
-        let asked = RequestRecord::new(&caller, &request);
-        self.duty.culprits.check(&asked)?;
+        let record = RequestRecord::new(&caller, &request);
+        self.duty.culprits.check(&record)?;
+
         let call = CallId(self.next.fetch_add(1, Ordering::Relaxed));
         let lane = Lane::of(&request);
-        let bytes = asked.size + 256;
-        self.duty.calls.insert(call, sink, asked);
-        let opened = self.inbox.offer(
-            lane,
-            Message::Input(Input::Open {
-                call,
-                caller,
-                request,
-            }),
-            bytes,
-        );
-        opened.map(|()| (call, lane)).map_err(|_| {
+        let bytes = record.size + CALL_OVERHEAD_BYTES;
+
+        // The sink is registered first, because the core may answer at once.
+        self.duty.calls.insert(call, sink, record);
+        let open = Input::Open {
+            call,
+            caller,
+            request,
+        };
+        if self.inbox.offer(lane, Message::Input(open), bytes).is_err() {
             self.duty.calls.remove(call);
-            overloaded()
-        })
+            return Err(overloaded());
+        }
+
+        Ok((call, lane))
     }
 
     /// Forwards the next message of a stream of submits; returns the message if the queue is full.
@@ -215,7 +250,7 @@ impl CoreHandle {
         call: CallId,
         message: StreamJobsRequest,
     ) -> Result<(), Box<StreamJobsRequest>> {
-        let bytes = message.encoded_len() + 64;
+        let bytes = message.encoded_len() + MESSAGE_OVERHEAD_BYTES;
         match self.inbox.offer_or_return(
             Lane::Clients,
             Message::Input(Input::Stream { call, message }),
@@ -229,7 +264,7 @@ impl CoreHandle {
 
     /// A worker's next message.
     pub fn worker(&self, call: CallId, message: WorkerMessage) -> Result<(), LaneFullError> {
-        let bytes = message.encoded_len() + 64;
+        let bytes = message.encoded_len() + MESSAGE_OVERHEAD_BYTES;
         self.inbox.offer(
             Lane::Workers,
             Message::Input(Input::Worker { call, message }),
@@ -292,7 +327,7 @@ pub struct Call {
 
 /// The caller's end of [`AnswerSender`].
 pub struct AnswerReceiver {
-    receiver: mpsc::Receiver<(Delivery, usize)>,
+    receiver: mpsc::Receiver<QueuedDelivery>,
     waiting: Arc<AnswerBacklog>,
 }
 
@@ -300,7 +335,7 @@ pub struct AnswerReceiver {
 impl AnswerReceiver {
     /// Blocks until the next delivery.
     pub fn wait(&mut self) -> Option<Delivery> {
-        self.receiver.blocking_recv().map(|(delivery, _)| delivery)
+        self.receiver.blocking_recv().map(|queued| queued.delivery)
     }
 }
 
@@ -356,26 +391,30 @@ impl Call {
         if self.ended {
             return None;
         }
-        match self.answers.receiver.recv().await {
-            Some((Delivery::Message(response), bytes)) => {
-                self.answers.waiting.read(bytes);
+        let Some(queued) = self.answers.receiver.recv().await else {
+            self.ended = true;
+            return Some(Err(self.reason_for_break()));
+        };
+
+        match queued.delivery {
+            Delivery::Message(response) => {
+                self.answers.waiting.read(queued.bytes);
                 Some(Ok(*response))
             }
-            Some((Delivery::End(refusal), _)) => {
+            Delivery::End(refusal) => {
                 self.ended = true;
                 refusal.map(|boxed| Err(*boxed))
             }
-            // The sender was dropped without an end: it had no room left for us, or the leader's thread or the relay is
-            // gone.
-            None => {
-                self.ended = true;
-                let cut = self.answers.waiting.cut.load(Ordering::Relaxed);
-                Some(Err(if cut {
-                    refusal::not_read()
-                } else {
-                    leader_changed()
-                }))
-            }
+        }
+    }
+
+    /// The refusal for a call whose sender was dropped without an end: either the caller's queue was full, or the core's
+    /// thread or the relay is gone.
+    fn reason_for_break(&self) -> Refusal {
+        if self.answers.waiting.cut.load(Ordering::Relaxed) {
+            refusal::not_read()
+        } else {
+            leader_changed()
         }
     }
 
@@ -385,6 +424,7 @@ impl Call {
         if self.taken < ACK_BATCH_MESSAGES {
             return;
         }
+
         let count = std::mem::take(&mut self.taken);
         match &self.way {
             LeaderRoute::Own { core, call, lane } => core

@@ -85,7 +85,7 @@ impl Service<http::Request<Body>> for Methods {
                 Box::pin(async move { Ok(grpc.$shape(Handler(front), request).await) })
             }};
         }
-        let method = Method::at(request.uri().path());
+
         match request.uri().path() {
             "/millgrid.v1.JobService/StreamJobs" => {
                 own!(streaming stream_jobs(Streaming<v1::StreamJobsRequest>) -> Answers<v1::StreamJobsResponse>)
@@ -111,35 +111,48 @@ impl Service<http::Request<Body>> for Methods {
             "/millgrid.v1.WorkerSessionService/Session" => {
                 own!(streaming session(Streaming<v1::WorkerMessage>) -> Answers<v1::CoordinatorMessage>)
             }
-            _ => Box::pin(async move {
-                let Some(method) = method else {
-                    return Ok(Status::unimplemented("").into_http::<Body>());
-                };
-                let most_bytes = if has_many_jobs(method) {
-                    MAX_SUBMIT_BYTES
-                } else {
-                    most_bytes
-                };
-                let mut grpc = Grpc::new(CallCodec(method)).max_decoding_message_size(most_bytes);
-                Ok(grpc.unary(ToCore(front, method), request).await)
-            }),
+            _ => Box::pin(async move { Ok(serve_unary(front, most_bytes, request).await) }),
         }
     }
 }
 
+/// Serves a unary method that the core answers alone.
+async fn serve_unary(
+    front: Frontend,
+    most_bytes: usize,
+    request: http::Request<Body>,
+) -> http::Response<Body> {
+    let Some(method) = Method::at(request.uri().path()) else {
+        return Status::unimplemented("").into_http::<Body>();
+    };
+    let max_request_bytes = if has_many_jobs(method) {
+        MAX_SUBMIT_BYTES
+    } else {
+        most_bytes
+    };
+
+    let mut grpc = Grpc::new(CallCodec(method)).max_decoding_message_size(max_request_bytes);
+    grpc.unary(ToCore { front, method }, request).await
+}
+
 /// Hands a method's request to the core, and its answer back.
-struct ToCore(Frontend, Method);
+struct ToCore {
+    front: Frontend,
+    method: Method,
+}
 
 impl UnaryService<call_request::Request> for ToCore {
     type Response = call_response::Response;
     type Future = BoxFuture<Response<call_response::Response>, Status>;
 
     fn call(&mut self, request: Request<call_request::Request>) -> Self::Future {
-        let front = self.0.clone();
-        let method = self.1;
+        let front = self.front.clone();
+        let method = self.method;
+
         Box::pin(async move {
             let (_, extensions, request) = request.into_parts();
             large_submits::check_relay(&front, &extensions, &request).await?;
+
             let answer = front.unary(&extensions, request).await?;
             let bytes = method
                 .answer_bytes(&answer)

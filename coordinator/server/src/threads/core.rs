@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    ops::ControlFlow,
     sync::{Arc, RwLock, mpsc::SyncSender},
     thread::JoinHandle,
     time::{Duration, Instant},
@@ -94,279 +95,350 @@ pub struct Parts {
 pub fn start(mut parts: Parts) -> std::io::Result<JoinHandle<()>> {
     let duty = Arc::clone(&parts.duty);
     parts.core.observe(move |work| duty.board.note(work));
+
     super::spawn("core", move || {
         parts.duty.board.enter();
-        let pauses = Pauses::default();
-        Thread {
+        let thread = Thread {
             parts,
-            statuses: Vec::new(),
+            status_requests: Vec::new(),
             gone: Vec::new(),
             load: 0,
-            pauses,
-            clock: (false, 0),
-        }
-        .run();
+            pauses: Pauses::default(),
+            logged_clock: ClockStatus::default(),
+        };
+        thread.run();
     })
 }
 
 struct Thread {
     parts: Parts,
-    /// Status requests that wait for the digest at an index.
-    statuses: Vec<(u64, oneshot::Sender<MemberStatus>)>,
+    status_requests: Vec<StatusRequest>,
     /// Calls whose callers turned out to be gone while they were answered.
     gone: Vec<CallId>,
     /// The most calls that waited for an answer of late.
     load: usize,
     /// The measurement of pauses of apply during a snapshot.
     pauses: Pauses,
-    /// The wall clock's status as last logged: whether it was off, and its number of jumps.
-    clock: (bool, u64),
+    /// The wall clock's status as last logged.
+    logged_clock: ClockStatus,
+}
+
+/// A request for this member's status, which waits until the mark that it names is applied.
+struct StatusRequest {
+    /// The index of the mark; 0 for the newest one.
+    digest_index: u64,
+    answer: oneshot::Sender<MemberStatus>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct ClockStatus {
+    /// Whether this machine's wall clock differs from the other members'.
+    is_off: bool,
+    jumps: u64,
 }
 
 impl Thread {
+    /// Runs rounds until the inbox is closed or the core halts. A round takes all waiting messages, and flushes once.
     fn run(mut self) {
         let mut messages = Vec::new();
         let mut next_tick = Instant::now() + TICK;
-        let mut listened = Instant::now();
+        let mut clients_read_at = Instant::now();
+
         loop {
-            let wait = if self.gone.is_empty() {
-                next_tick.saturating_duration_since(Instant::now())
-            } else {
-                Duration::ZERO
-            };
-            let taken = self
-                .parts
-                .inbox
-                .take(&mut messages, wait, listened + self.pace());
-            if taken.closed {
+            let wait = self.longest_wait(next_tick);
+            let clients_from = clients_read_at + self.batch_delay();
+            let drained = self.parts.inbox.take(&mut messages, wait, clients_from);
+            if drained.closed {
                 return;
             }
+
             self.parts.duty.board.turn();
             self.pauses.begin_round();
-            if taken.clients {
-                listened = Instant::now();
+            if drained.clients {
+                clients_read_at = Instant::now();
                 self.load -= self.load.div_ceil(LOAD_DECAY_DIVISOR);
             }
-            let now = clock::boot_ms();
-            let wall = clock::wall_ms();
-            self.parts
-                .core
-                .allow_writes_until(self.parts.lease.until_ms());
-            for call in std::mem::take(&mut self.gone) {
-                self.parts.core.step(Input::Hangup { call }, now, wall);
-            }
-            for message in messages.drain(..) {
-                self.take(message, now, wall);
-            }
-            self.load = self.load.max(self.parts.core.waiting_callers());
+
+            let now_ms = clock::boot_ms();
+            let wall_ms = clock::wall_ms();
+            self.step_all(&mut messages, now_ms, wall_ms);
+
             if Instant::now() >= next_tick {
-                self.parts.core.step(Input::Tick, now, wall);
+                self.parts.core.step(Input::Tick, now_ms, wall_ms);
                 next_tick = Instant::now() + TICK;
-                self.parts.insights.tick(&self.parts.core, wall);
-                let figures = self.parts.core.figures();
-                self.check_wall_clock(figures.clock_jumps);
-                if let Ok(mut published) = self.parts.published.figures.write() {
-                    *published = figures;
-                }
+                self.update_metrics(wall_ms);
             }
-            if !self.carry_out(now, wall) {
+            if self.flush(now_ms, wall_ms).is_break() {
                 return;
             }
-            self.publish();
+
+            self.publish_revocations();
+            self.answer_status_requests();
             self.pauses.end_round();
             self.parts.duty.board.turn();
+        }
+    }
+
+    /// The longest wait for a message: until the next tick, or none if the core has yet to hear of a caller that is gone.
+    fn longest_wait(&self, next_tick: Instant) -> Duration {
+        if self.gone.is_empty() {
+            next_tick.saturating_duration_since(Instant::now())
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// The pause between two reads of the clients' lane; see [`BATCH_DELAY_PER_CALL`].
+    fn batch_delay(&self) -> Duration {
+        if self.load < LOAD {
+            return Duration::ZERO;
+        }
+
+        let calls = u32::try_from(self.load).unwrap_or(u32::MAX);
+        (BATCH_DELAY_PER_CALL * calls).min(MAX_BATCH_DELAY)
+    }
+
+    /// Hands the core all inputs of a round, and leaves `messages` empty.
+    fn step_all(&mut self, messages: &mut Vec<Message>, now_ms: u64, wall_ms: i64) {
+        let until_ms = self.parts.lease.until_ms();
+        self.parts.core.allow_writes_until(until_ms);
+
+        for call in std::mem::take(&mut self.gone) {
+            self.parts
+                .core
+                .step(Input::Hangup { call }, now_ms, wall_ms);
+        }
+        for message in messages.drain(..) {
+            self.handle(message, now_ms, wall_ms);
+        }
+
+        self.load = self.load.max(self.parts.core.waiting_callers());
+    }
+
+    fn handle(&mut self, message: Message, now_ms: u64, wall_ms: i64) {
+        match message {
+            Message::Input(input) => self.step(input, now_ms, wall_ms),
+            Message::MemberStatus {
+                digest_index,
+                answer,
+            } => {
+                let request = StatusRequest {
+                    digest_index,
+                    answer,
+                };
+                self.status_requests.push(request);
+            }
+            Message::State { answer } => drop(answer.send(self.parts.core.state().clone())),
+            Message::Archives { segments, answer } => self.parts.history.read_for(answer, segments),
+        }
+    }
+
+    /// Steps the core with one input, after the bookkeeping of open calls and pauses that the input needs.
+    fn step(&mut self, input: Input, now_ms: u64, wall_ms: i64) {
+        match &input {
+            // The watchdog may have ended the call while this thread was stalled.
+            Input::Open { call, .. } if !self.parts.duty.calls.has(*call) => return,
+            Input::Hangup { call } => {
+                self.parts.duty.calls.remove(*call);
+            }
+            Input::SnapshotEnded { stored, .. } => {
+                let longest_pause = self.pauses.snapshot_ended();
+                if *stored && let Some(pause) = longest_pause {
+                    self.parts.metrics.snapshot_paused(pause);
+                }
+            }
+            _ => {}
+        }
+
+        let core = &mut self.parts.core;
+        if matches!(input, Input::Committed { .. }) {
+            self.pauses.applying(|| core.step(input, now_ms, wall_ms));
+        } else {
+            core.step(input, now_ms, wall_ms);
+        }
+    }
+
+    /// Updates the time series and the published counts, and logs changes of the wall clock.
+    fn update_metrics(&mut self, wall_ms: i64) {
+        self.parts.insights.tick(&self.parts.core, wall_ms);
+
+        let figures = self.parts.core.figures();
+        self.check_wall_clock(figures.clock_jumps);
+        if let Ok(mut published) = self.parts.published.figures.write() {
+            *published = figures;
         }
     }
 
     /// Logs when the wall clock jumps, or starts or stops differing from the other members'.
     fn check_wall_clock(&mut self, jumps: u64) {
         let off_ms = self.parts.core.clock_off_ms();
-        let clock = (off_ms != 0, jumps);
-        if clock == self.clock {
+        let status = ClockStatus {
+            is_off: off_ms != 0,
+            jumps,
+        };
+        if status == self.logged_clock {
             return;
         }
-        match clock {
-            (true, _) => warn!(
+
+        if status.is_off {
+            warn!(
                 seconds = off_ms / 1_000,
                 "this machine's clock differs from the other coordinators', so the grid uses theirs; set it, \
                  and keep it right with NTP"
-            ),
-            (false, _) if self.clock.0 => {
-                info!("this machine's clock agrees with the other coordinators' again")
-            }
-            (false, _) => {
-                warn!(
-                    "this machine's clock was changed; displayed times follow it, and schedules after a minute"
-                )
-            }
+            );
+        } else if self.logged_clock.is_off {
+            info!("this machine's clock agrees with the other coordinators' again");
+        } else {
+            warn!(
+                "this machine's clock was changed; displayed times follow it, and schedules after a minute"
+            );
         }
-        self.clock = clock;
+        self.logged_clock = status;
     }
 
-    fn pace(&self) -> Duration {
-        match self.load {
-            few if few < LOAD => Duration::ZERO,
-            many => (BATCH_DELAY_PER_CALL * u32::try_from(many).unwrap_or(u32::MAX))
-                .min(MAX_BATCH_DELAY),
-        }
-    }
-
-    fn take(&mut self, message: Message, now: u64, wall: i64) {
-        let core = &mut self.parts.core;
-        match message {
-            // The watchdog may have ended the call while this thread was stalled.
-            Message::Input(Input::Open { call, .. }) if !self.parts.duty.calls.has(call) => {}
-            Message::Input(input) => {
-                if let Input::Hangup { call } = &input {
-                    self.parts.duty.calls.remove(*call);
-                }
-                if let Input::SnapshotEnded { stored, .. } = input
-                    && let Some(longest) = self.pauses.snapshot_ended()
-                    && stored
-                {
-                    self.parts.metrics.snapshot_paused(longest);
-                }
-                if matches!(input, Input::Committed { .. }) {
-                    self.pauses.applying(|| core.step(input, now, wall));
-                } else {
-                    core.step(input, now, wall);
-                }
-            }
-            Message::MemberStatus {
-                digest_index,
-                answer,
-            } => self.statuses.push((digest_index, answer)),
-            Message::State { answer } => drop(answer.send(core.state().clone())),
-            Message::Archives { segments, answer } => self.parts.history.read_for(answer, segments),
-        }
-    }
-
-    /// Flushes the core and carries out its outputs. Returns false when this replica must halt.
-    fn carry_out(&mut self, now: u64, wall: i64) -> bool {
+    /// Flushes the core and carries out its effects. Breaks when this replica must halt.
+    fn flush(&mut self, now_ms: u64, wall_ms: i64) -> ControlFlow<()> {
         // The applied index is published first: the replica must see it before a snapshot at this index.
         let index = self.parts.core.applied_index();
         self.parts
             .published
             .applied
             .send_if_modified(|applied| std::mem::replace(applied, index) != index);
-        for output in self.parts.core.flush(now, wall) {
-            match output {
-                Effect::Propose { sequence, data } => {
-                    self.send_to_replica(ReplicaInput::Propose(Proposal { id: sequence, data }))
-                }
-                Effect::Read { context } => self.send_to_replica(ReplicaInput::Read { context }),
-                Effect::Respond { call, response } => {
-                    self.deliver(call, Delivery::Message(Box::new(response)))
-                }
-                Effect::Finish { call, result } => {
-                    self.deliver(call, Delivery::End(result.err().map(Box::new)));
-                }
-                // The index is published above; a message would wake the replica needlessly.
-                Effect::Applied { .. } => {}
-                Effect::Snapshot { index, term, state } => {
-                    self.pauses.snapshot_begun();
-                    // The snapshot thread outlives this one.
-                    let _ =
-                        self.parts
-                            .snapshots
-                            .send(snapshots::Message::Store { index, term, state });
-                }
-                Effect::Digest { index, state } => {
-                    // The digest thread outlives this thread too.
-                    let _ = self.parts.digests.send(digests::Message { index, state });
-                }
-                Effect::AskCalendar { ticket, question } => {
-                    drop(self.parts.calendar.send((ticket, question)))
-                }
-                Effect::Report(report) => {
-                    self.parts.reports.send_replace(report);
-                }
-                Effect::StoreSegment { number, data } => self.parts.history.store(number, data),
-                Effect::KeepSegments { segments } => self.parts.history.keep(segments),
-                Effect::ReadHistory { ticket, segments } => {
-                    self.parts.history.read(ticket, segments)
-                }
-                Effect::Summarize { call, summary } => self.parts.insights.summarize(call, summary),
-                Effect::Fleet(orders) => drop(self.parts.fleet.send(orders)),
-                Effect::DeclarationRefused { pool, reason } => {
-                    error!(pool, reason, "a pool's declaration is refused")
-                }
-                // The records are dropped if the disk is too slow; the other members have them.
-                Effect::Audit(audited) => drop(self.parts.audit.try_send(audited)),
-                Effect::Split { index: Some(index) } => error!(
-                    index,
-                    "the replicas differ and none has a majority: no new jobs; start the coordinators that are down"
-                ),
-                Effect::Split { index: None } => info!("the replicas agree again"),
-                Effect::Halt { reason } => {
-                    error!(
-                        reason,
-                        "this replica can't follow the others, and stops so that it serves no wrong state"
-                    );
-                    self.parts.ending.end(Exit::Diverged);
-                    return false;
-                }
-            }
+
+        for effect in self.parts.core.flush(now_ms, wall_ms) {
+            self.carry_out(effect)?;
         }
-        true
+        ControlFlow::Continue(())
     }
 
+    /// Hands an effect to the caller, thread or task that it is for. Breaks when this replica must halt.
+    fn carry_out(&mut self, effect: Effect) -> ControlFlow<()> {
+        match effect {
+            Effect::Propose { sequence, data } => {
+                self.send_to_replica(ReplicaInput::Propose(Proposal { id: sequence, data }))
+            }
+            Effect::Read { context } => self.send_to_replica(ReplicaInput::Read { context }),
+            Effect::Respond { call, response } => {
+                self.deliver(call, Delivery::Message(Box::new(response)))
+            }
+            Effect::Finish { call, result } => {
+                self.deliver(call, Delivery::End(result.err().map(Box::new)));
+            }
+            // `flush` has published the index; a message would wake the replica needlessly.
+            Effect::Applied { .. } => {}
+            Effect::Snapshot { index, term, state } => {
+                self.pauses.snapshot_begun();
+                let store = snapshots::Message::Store { index, term, state };
+                // The snapshot thread outlives this one.
+                let _ = self.parts.snapshots.send(store);
+            }
+            Effect::Digest { index, state } => {
+                // The digest thread outlives this thread too.
+                let _ = self.parts.digests.send(digests::Message { index, state });
+            }
+            Effect::AskCalendar { ticket, question } => {
+                drop(self.parts.calendar.send((ticket, question)))
+            }
+            Effect::Report(report) => {
+                self.parts.reports.send_replace(report);
+            }
+            Effect::StoreSegment { number, data } => self.parts.history.store(number, data),
+            Effect::KeepSegments { segments } => self.parts.history.keep(segments),
+            Effect::ReadHistory { ticket, segments } => self.parts.history.read(ticket, segments),
+            Effect::Summarize { call, summary } => self.parts.insights.summarize(call, summary),
+            Effect::Fleet(orders) => drop(self.parts.fleet.send(orders)),
+            Effect::DeclarationRefused { pool, reason } => {
+                error!(pool, reason, "a pool's declaration is refused")
+            }
+            // The records are dropped if the disk is too slow; the other members have them.
+            Effect::Audit(audited) => drop(self.parts.audit.try_send(audited)),
+            Effect::Split { index: Some(index) } => error!(
+                index,
+                "the replicas differ and none has a majority: no new jobs; start the coordinators that are down"
+            ),
+            Effect::Split { index: None } => info!("the replicas agree again"),
+            Effect::Halt { reason } => {
+                error!(
+                    reason,
+                    "this replica can't follow the others, and stops so that it serves no wrong state"
+                );
+                self.parts.ending.end(Exit::Diverged);
+                return ControlFlow::Break(());
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Passes an answer to its caller. If that fails and the call isn't over, the core gets a hang-up in the next round.
     fn deliver(&mut self, call: CallId, delivery: Delivery) {
-        let last = matches!(delivery, Delivery::End(_));
-        if !self.parts.duty.calls.deliver(call, delivery) && !last {
+        let is_last = matches!(delivery, Delivery::End(_));
+        let is_delivered = self.parts.duty.calls.deliver(call, delivery);
+
+        if !is_delivered && !is_last {
             self.gone.push(call);
         }
     }
 
-    /// Waits for room if it must: the replica thread never waits for this one. An error means that it is ending.
+    /// Waits for space if it must: the replica thread never waits for this one. An error means that it is ending.
     fn send_to_replica(&self, input: ReplicaInput) {
         let _ = self.parts.replica.send(replica::Message::Step(input));
     }
 
-    fn publish(&mut self) {
-        let core = &self.parts.core;
-        let index = core.applied_index();
-        let state = core.state();
-        self.parts.published.revoked.send_if_modified(|known| {
-            let revoked = state.revocations();
-            !known.is_same(&revoked) && {
-                *known = revoked;
-                true
+    /// Tells the other threads the state's revocations, if they have changed.
+    fn publish_revocations(&self) {
+        let current = self.parts.core.state().revocations();
+
+        self.parts.published.revoked.send_if_modified(|published| {
+            if published.is_same(&current) {
+                return false;
             }
+            *published = current;
+            true
         });
-        self.statuses.retain(|(_, answer)| !answer.is_closed());
-        let waiting = std::mem::take(&mut self.statuses);
-        for (wanted, answer) in waiting {
-            let mark = match wanted {
-                0 => Some(state.last_mark().unwrap_or_default()),
-                index => state.mark(index).map(|digest| (index, digest)),
-            };
-            match mark {
-                None => self.statuses.push((wanted, answer)),
-                Some((digest_index, digest)) => {
-                    let digest = if digest_index == 0 {
-                        String::new()
-                    } else {
-                        hex::encode(digest)
-                    };
-                    // The send below fails harmlessly if the requester has timed out.
-                    let whole = core.newest_whole_digest();
-                    let status = MemberStatus {
-                        applied_index: index,
-                        digest_index,
-                        digest,
-                        state_digest_index: whole.map_or(0, |(index, _)| index),
-                        state_digest: whole
-                            .map(|(_, digest)| hex::encode(digest))
-                            .unwrap_or_default(),
-                        destinations: Destination::ALL
-                            .map(|one| self.parts.metrics.outbox(one).status(state))
-                            .into(),
-                        ..Default::default()
-                    };
-                    let _ = answer.send(status);
-                }
+    }
+
+    /// Answers the status requests whose marks are applied, and drops those whose requesters have given up.
+    fn answer_status_requests(&mut self) {
+        self.status_requests
+            .retain(|request| !request.answer.is_closed());
+
+        for request in std::mem::take(&mut self.status_requests) {
+            match self.member_status(request.digest_index) {
+                // The send fails harmlessly if the requester has timed out.
+                Some(status) => drop(request.answer.send(status)),
+                None => self.status_requests.push(request),
             }
         }
+    }
+
+    /// This member's status with its digest at a mark, or for index 0 at the newest one. `None` if the state doesn't
+    /// have that mark.
+    fn member_status(&self, wanted_index: u64) -> Option<MemberStatus> {
+        let core = &self.parts.core;
+        let state = core.state();
+        let (digest_index, digest) = if wanted_index == 0 {
+            state.last_mark().unwrap_or_default()
+        } else {
+            (wanted_index, state.mark(wanted_index)?)
+        };
+
+        let destinations = Destination::ALL
+            .map(|destination| self.parts.metrics.outbox(destination).status(state));
+        let mut status = MemberStatus {
+            applied_index: core.applied_index(),
+            digest_index,
+            destinations: destinations.into(),
+            ..Default::default()
+        };
+
+        // A state without any mark has no digest.
+        if digest_index != 0 {
+            status.digest = hex::encode(digest);
+        }
+        if let Some((whole_index, whole_digest)) = core.newest_whole_digest() {
+            status.state_digest_index = whole_index;
+            status.state_digest = hex::encode(whole_digest);
+        }
+        Some(status)
     }
 }

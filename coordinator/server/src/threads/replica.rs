@@ -3,6 +3,7 @@
 
 use std::{
     collections::VecDeque,
+    ops::ControlFlow,
     sync::{
         Arc, RwLock,
         mpsc::{RecvTimeoutError, Sender},
@@ -12,7 +13,9 @@ use std::{
 };
 
 use coordinator_core::Input as CoreInput;
-use replication::{Committed, Configuration, Input, Outputs, Replica, SnapshotMetadata, Status};
+use replication::{
+    Committed, Configuration, Input, Outputs, Replica, Role, SnapshotMetadata, Status,
+};
 use tokio::sync::watch;
 use tracing::{error, info};
 
@@ -31,8 +34,8 @@ use crate::{
 const TICK: Duration = Duration::from_millis(replication::TICK_MS);
 /// Inputs that may wait; further messages from peers are dropped, as by a lossy network.
 const MAX_QUEUED_INPUTS: usize = 65_536;
-/// Inputs of one round.
-const ROUND: usize = 4_096;
+/// The most messages that are handled before the outputs are passed on.
+const MAX_ROUND_MESSAGES: usize = 4_096;
 
 /// A message to the thread.
 pub enum Message {
@@ -93,39 +96,41 @@ struct Thread {
     parts: Parts,
     /// The number of snapshots being loaded into the core; later committed entries wait for them.
     loading: usize,
+    /// The committed entries that wait for those snapshots.
     held: Vec<Committed>,
+    /// The members to which a message could not be sent, and of which the replica has yet to hear.
     unreachable: VecDeque<u64>,
     /// The disk has lost data that this member acknowledged, so the member must send nothing more.
     lost: bool,
 }
 
 impl Thread {
+    /// Runs rounds until the thread is stopped or the disk has lost data. A round handles the waiting messages and a due
+    /// tick, and then passes on the replica's outputs.
     fn run(mut self, inbox: &Receiver<Message>) {
         let mut next_tick = Instant::now() + TICK;
+
         loop {
-            let received = inbox.recv(Some(next_tick.saturating_duration_since(Instant::now())));
+            let wait = next_tick.saturating_duration_since(Instant::now());
+            let received = inbox.recv(Some(wait));
             self.poll_applied_index();
-            match received {
-                Ok(message) => {
-                    let mut waiting = std::iter::once(message)
-                        .chain(std::iter::from_fn(|| inbox.try_recv()))
-                        .take(ROUND);
-                    if !waiting.all(|message| self.take(message)) {
-                        return;
-                    }
-                }
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return,
+
+            let flow = match received {
+                Ok(first) => self.handle_waiting(first, inbox),
+                Err(RecvTimeoutError::Timeout) => ControlFlow::Continue(()),
+                Err(RecvTimeoutError::Disconnected) => ControlFlow::Break(()),
+            };
+            if flow.is_break() {
+                return;
             }
+
             let now = Instant::now();
             if now >= next_tick {
-                next_tick += TICK;
-                if next_tick <= now {
-                    next_tick = now + TICK;
-                }
+                next_tick = tick_after(next_tick, now);
                 self.step(Input::Tick);
                 self.publish_status();
             }
+
             if self.lost {
                 return;
             }
@@ -141,22 +146,39 @@ impl Thread {
         }
     }
 
-    /// Handles one message. Returns false on `Stop`.
-    fn take(&mut self, message: Message) -> bool {
+    /// Handles a message and those that wait behind it, up to [`MAX_ROUND_MESSAGES`] in all. Breaks on `Stop`.
+    fn handle_waiting(&mut self, first: Message, inbox: &Receiver<Message>) -> ControlFlow<()> {
+        self.handle(first)?;
+
+        for _ in 1..MAX_ROUND_MESSAGES {
+            let Some(message) = inbox.try_recv() else {
+                break;
+            };
+            self.handle(message)?;
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Handles one message. Breaks on `Stop`.
+    fn handle(&mut self, message: Message) -> ControlFlow<()> {
         match message {
             Message::Step(input) => self.step(input),
-            Message::Loaded(metadata) => {
-                self.loading -= 1;
-                if self.loading == 0 {
-                    let held = std::mem::take(&mut self.held);
-                    self.hand_to_core(held);
-                }
-                self.step(Input::Installed { metadata });
-            }
+            Message::Loaded(metadata) => self.snapshot_loaded(metadata),
             Message::Ask(ask) => ask(&mut self.parts.replica),
-            Message::Stop => return false,
+            Message::Stop => return ControlFlow::Break(()),
         }
-        true
+        ControlFlow::Continue(())
+    }
+
+    /// Tells the replica that a snapshot is in the core. The held entries follow it, unless another one is being loaded.
+    fn snapshot_loaded(&mut self, metadata: SnapshotMetadata) {
+        self.loading -= 1;
+        if self.loading == 0 {
+            let held = std::mem::take(&mut self.held);
+            self.hand_to_core(held);
+        }
+
+        self.step(Input::Installed { metadata });
     }
 
     fn step(&mut self, input: Input) {
@@ -171,6 +193,7 @@ impl Thread {
         }
     }
 
+    /// Carries out the replica's outputs until it has none. Telling it of unreachable members may cause further ones.
     fn hand_out(&mut self) {
         loop {
             while let Some(outputs) = self.parts.replica.outputs() {
@@ -179,94 +202,110 @@ impl Thread {
             if self.unreachable.is_empty() {
                 return;
             }
+
             while let Some(to) = self.unreachable.pop_front() {
                 self.step(Input::Unreachable { to });
             }
         }
     }
 
+    /// Passes one set of outputs to the other members, the log thread, the snapshot thread and the core.
     fn carry_out(&mut self, outputs: Outputs) {
         if let Some(role) = outputs.role {
-            info!(
-                term = role.term,
-                leader = role.leader,
-                leading = role.leading,
-                "role"
-            );
-            self.publish_status();
-            // The core is told first: a task that sees the new leadership may call the core at once.
-            self.parts.core.push(CoreInput::Role {
-                term: role.term,
-                leading: role.leading,
-            });
-            self.parts
-                .core
-                .push(CoreInput::Led(role.leader.is_some() && !role.leading));
-            self.parts.leadership.send_replace(Leadership {
-                term: role.term,
-                leader: role.leader,
-                leading: role.leading,
-            });
+            self.role_changed(role);
         }
+
         for message in outputs.messages {
             let to = message.to;
-            if !self.parts.peers.send(message) && !self.unreachable.contains(&to) {
+            let is_sent = self.parts.peers.send(message);
+            if !is_sent && !self.unreachable.contains(&to) {
                 self.unreachable.push_back(to);
             }
         }
         for message in outputs.send_snapshot {
             self.parts.peers.send_snapshot(message);
         }
+
         if let Some(write) = outputs.write {
             self.send_to_log(log::Message::Write(write));
         }
         if let Some(compaction) = outputs.compact {
             self.send_to_log(log::Message::Compact(compaction));
         }
+
         if let Some(metadata) = outputs.install {
-            info!(
-                index = metadata.index,
-                "a snapshot of the leader's replaces the state"
-            );
-            self.members_changed(
-                metadata.index,
-                metadata.configuration.clone().unwrap_or_default(),
-            );
-            self.loading += 1;
-            if self
-                .parts
-                .snapshots
-                .send(snapshots::Message::Load(metadata))
-                .is_err()
-            {
-                error!("the snapshot thread is gone");
-                self.parts.ending.end(Exit::Failed);
-            }
+            self.load_snapshot(metadata);
         }
-        for committed in &outputs.committed {
-            if let Some(members) = &committed.members {
-                self.members_changed(committed.index, (**members).clone());
-            }
-        }
-        if self.loading > 0 {
-            self.held.extend(outputs.committed);
-        } else {
-            self.hand_to_core(outputs.committed);
-        }
+        self.entries_committed(outputs.committed);
+
+        let core = &self.parts.core;
         for read in outputs.reads {
-            self.parts.core.push(CoreInput::ReadReady {
+            core.push(CoreInput::ReadReady {
                 context: read.context,
                 index: read.index,
             });
         }
         for context in outputs.lost_reads {
-            self.parts.core.push(CoreInput::ReadLost { context });
+            core.push(CoreInput::ReadLost { context });
         }
         for sequence in outputs.dropped {
-            self.parts.core.push(CoreInput::Dropped { sequence });
+            core.push(CoreInput::Dropped { sequence });
         }
         if outputs.want_snapshot {
-            self.parts.core.push(CoreInput::SnapshotWanted);
+            core.push(CoreInput::SnapshotWanted);
+        }
+    }
+
+    /// Tells the core and the other threads of a new term or leader.
+    fn role_changed(&self, role: Role) {
+        let Role {
+            term,
+            leader,
+            leading,
+        } = role;
+        info!(term, leader, leading, "role");
+        self.publish_status();
+
+        // The core is told first: a task that sees the new leadership may call the core at once.
+        let has_other_leader = leader.is_some() && !leading;
+        self.parts.core.push(CoreInput::Role { term, leading });
+        self.parts.core.push(CoreInput::Led(has_other_leader));
+
+        let leadership = Leadership {
+            term,
+            leader,
+            leading,
+        };
+        self.parts.leadership.send_replace(leadership);
+    }
+
+    /// Has the snapshot thread load the leader's snapshot into the core. It answers with [`Message::Loaded`].
+    fn load_snapshot(&mut self, metadata: SnapshotMetadata) {
+        let index = metadata.index;
+        info!(index, "a snapshot of the leader's replaces the state");
+        self.members_changed(index, metadata.configuration.clone().unwrap_or_default());
+
+        self.loading += 1;
+        let load = snapshots::Message::Load(metadata);
+        if self.parts.snapshots.send(load).is_err() {
+            error!("the snapshot thread is gone");
+            self.parts.ending.end(Exit::Failed);
+        }
+    }
+
+    /// Announces the changes of members among these entries, and hands the entries to the core. While a snapshot is
+    /// being loaded, they are held back instead.
+    fn entries_committed(&mut self, entries: Vec<Committed>) {
+        for entry in &entries {
+            if let Some(members) = &entry.members {
+                self.members_changed(entry.index, (**members).clone());
+            }
+        }
+
+        if self.loading > 0 {
+            self.held.extend(entries);
+        } else {
+            self.hand_to_core(entries);
         }
     }
 
@@ -278,6 +317,7 @@ impl Thread {
             error!("this disk was removed from the grid");
             self.parts.ending.end(Exit::Removed);
         }
+
         let voters = members.voters.clone();
         let leaving = members.voters_outgoing.clone();
         self.parts.roster.change(index, members);
@@ -308,4 +348,10 @@ impl Thread {
             *status = self.parts.replica.status();
         }
     }
+}
+
+/// The time of the tick after the one that was due at `due`. It keeps the rhythm, unless a whole tick was missed.
+fn tick_after(due: Instant, now: Instant) -> Instant {
+    let next = due + TICK;
+    if next > now { next } else { now + TICK }
 }
