@@ -3,39 +3,34 @@
 
 use proto::{
     ErrorReason,
-    internal::{
-        Caller, Mark, Refusal, call_request::Request, call_response::Response, command::Command,
-    },
+    internal::{Mark, Refusal, call_request::Request, call_response::Response, command::Command},
     v1::{self, Role},
 };
-use scheduler::{Feature, Outcome};
 
-use super::{context::Context, outcomes};
+use super::context::Context;
 use crate::{
     auth::{
         access, audit,
-        authorization::{Action, Permission, Rights},
-        folders, last_admin,
+        authorization::{Action, Permission},
+        folders,
     },
     calls::CallOrigin,
-    history::{self, History, Purpose},
+    history::{self, History},
     jobs::{
         archives, definitions, inputs::Inputs, insights, inspect, logs::Logs, operations,
         progress::Progress, queries, rate_limit::SubmitRateLimiter, requests, results, revisions,
         spending, streams::Streams,
     },
-    limits,
     messages::CallId,
-    observer::Work,
     pools::Pools,
-    raft::{consistency::ConsistencyChecker, proposals::Waiter, reads::Reader},
+    raft::{consistency::ConsistencyChecker, proposals::Waiter},
     refusal::{self, Code},
     schedules::{self, Schedules},
     watches::{self, Watches},
-    workers::{execs::Execs, grants::Specs, sessions::Sessions, task_calls, worker_calls},
+    workers::{execs::Execs, sessions::Sessions, specs::Specs, worker_calls},
 };
 
-/// The callers that may make a call. Among clients the call's [`Permission`] decides; a test holds every need to its
+/// The callers that may make a call. Among clients the call's [`Permission`] decides; a test holds every permission to its
 /// audience's line in `auth/authorization/audiences.txt`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Audience {
@@ -60,7 +55,7 @@ pub(crate) enum Audience {
     Coordinators,
 }
 
-/// A worker's own `ListOutputs` counts as a call of one of its tasks: see [`task_calls::of_input`].
+/// A worker's own `ListOutputs` counts as a call of one of its tasks: see [`crate::workers::task_calls::of_input`].
 const LIST_OUTPUTS: &[Role] = &[Role::Client, Role::Worker];
 
 impl Audience {
@@ -79,13 +74,13 @@ pub(super) struct Parts<'a> {
     pub specs: &'a mut Specs,
     pub sessions: &'a mut Sessions,
     pub history: &'a mut History,
-    pub marks: &'a mut ConsistencyChecker,
+    pub consistency: &'a mut ConsistencyChecker,
     pub inputs: &'a mut Inputs,
     pub execs: &'a mut Execs,
     pub logs: &'a mut Logs,
     pub watches: &'a mut Watches,
     pub streams: &'a mut Streams,
-    pub paces: &'a mut SubmitRateLimiter,
+    pub rate_limiter: &'a mut SubmitRateLimiter,
     pub pools: &'a mut Pools,
     pub progress: &'a mut Progress,
     pub schedules: &'a mut Schedules,
@@ -135,19 +130,25 @@ impl<T: HandlerResult> HandlerResult for Result<T, Refusal> {
     }
 }
 
-/// Reads rows of `Call(request) Audience Kind need => answer;`. The need may look at the request; an answer may use the parts of
-/// the core that are named in front, and who asks.
+/// Reads rows of `Call(request) Audience Kind permission => answer;`. The permission may depend on the request. The answer is a
+/// [`HandlerResult`], and may use the call's origin and the parts of the core that are named in front.
 macro_rules! calls {
-    (parts: $($part:ident)*; who asks: $origin:ident;
-     $($call:ident($request:pat) $audience:ident $kind:ident $need:expr => $answer:expr;)*) => {
-        pub(crate) fn row(request: &Request) -> (Audience, Kind) {
+    (parts: $($part:ident)*; origin: $origin:ident;
+     $($call:ident($request:pat) $audience:ident $kind:ident $permission:expr => $answer:expr;)*) => {
+        pub(crate) fn audience_of(request: &Request) -> Audience {
             match request {
-                $(Request::$call(_) => (Audience::$audience, Kind::$kind),)*
+                $(Request::$call(_) => Audience::$audience,)*
+            }
+        }
+
+        pub(super) fn kind_of(request: &Request) -> Kind {
+            match request {
+                $(Request::$call(_) => Kind::$kind,)*
             }
         }
 
         /// The name of a call, for people.
-        fn call_name(request: &Request) -> &'static str {
+        pub(super) fn call_name(request: &Request) -> &'static str {
             match request {
                 $(Request::$call(_) => stringify!($call),)*
             }
@@ -155,9 +156,9 @@ macro_rules! calls {
 
         /// The rights that a call requires of a client who is no admin by certificate.
         #[allow(unused_variables)]
-        pub(crate) fn need_of(request: &Request) -> Permission {
+        pub(crate) fn permission_for(request: &Request) -> Permission {
             match request {
-                $(Request::$call($request) => $need,)*
+                $(Request::$call($request) => $permission,)*
             }
         }
 
@@ -173,13 +174,11 @@ macro_rules! calls {
         }
 
         impl Parts<'_> {
-            /// Runs a call's handler, at the moment that its kind prescribes.
-            fn take_up(&mut self, $origin: CallOrigin, request: Request) {
+            /// Runs the handler of an authorized call.
+            pub(super) fn run_handler(&mut self, $origin: CallOrigin, request: Request) {
                 let call = $origin.call;
-                if let Err(refused) = self.check_rights(&$origin, &request) {
-                    return self.context.finish(call, Err(refused));
-                }
                 $(let $part = &mut *self.$part;)*
+
                 let given = match request {
                     $(Request::$call($request) => $answer.give(self.context, call),)*
                 };
@@ -192,19 +191,19 @@ macro_rules! calls {
 }
 
 calls! {
-    parts: context specs sessions history marks inputs execs logs watches streams paces pools progress schedules;
-    who asks: origin;
+    parts: context specs sessions history consistency inputs execs logs watches streams rate_limiter pools progress schedules;
+    origin: origin;
 
     SubmitJob(asked)      Submitters Write Permission::submit(asked.spec.as_deref()) =>
-        requests::alone(asked).and_then(|asked| requests::submit(context, (marks, paces), &origin, asked));
+        requests::single_job(asked).and_then(|asked| requests::submit(context, consistency, rate_limiter, &origin, asked));
     SubmitJobs(asked)     Submitters Write Permission::submit(&asked.specs) =>
-        requests::submit(context, (marks, paces), &origin, asked)
+        requests::submit(context, consistency, rate_limiter, &origin, asked)
             .and_then(|submit| context.propose(submit, Waiter::Jobs(origin.call)));
     StreamConnect(_)      AnySubmitter Write Permission::SubmitSomewhere => streams.connected(origin);
-    UploadBlob(asked)     AnySubmitter Write Permission::SubmitSomewhere => requests::upload_blob(context, marks, &origin, asked);
+    UploadBlob(asked)     AnySubmitter Write Permission::SubmitSomewhere => requests::upload_blob(context, consistency, &origin, asked);
     // A front makes these two calls for its caller's `UploadArchive`.
     FindArchive(asked)    AnySubmitter Read Permission::SubmitSomewhere => archives::find(context, &origin, &asked);
-    PinArchive(asked)     AnySubmitter Write Permission::SubmitSomewhere => archives::pin(context, marks, &origin, &asked);
+    PinArchive(asked)     AnySubmitter Write Permission::SubmitSomewhere => archives::pin(context, consistency, &origin, &asked);
     // A front makes these two for `ListResults` and `DeleteResults`.
     FindResults(asked)    Owners Read Permission::read(asked.job_id) => results::find(context, history, &origin, &asked);
     AllowDeleteResults(asked) Guests LeaderRead Permission::Jobs(Action::Clean, vec![asked.job_id]) =>
@@ -223,7 +222,7 @@ calls! {
     // A job that the caller may not see is answered like a missing one.
     InspectJobs(asked)    Clients LeaderRead Permission::AnyRole =>
         inspect::inspect(context, history, (sessions, pools.needs()), &origin, &asked.targets);
-    WatchJobs(asked)      Viewers LeaderRead watches::need(asked) => watches.watch(context, history, &origin, &asked);
+    WatchJobs(asked)      Viewers LeaderRead watches::permission_for(asked) => watches.watch(context, history, &origin, &asked);
     ReadLogs(asked)       Owners LeaderRead Permission::read(asked.job_id) => logs.read(context, history, origin.call, &asked);
     WriteInput(asked)     Editors Write Permission::change(asked.job_id) => inputs.write(context, specs, sessions, &origin, asked);
     ExecTask(asked)       Guests Write Permission::Jobs(Action::Enter, vec![asked.job_id]) => execs.step(context, sessions, &origin, asked);
@@ -250,16 +249,16 @@ calls! {
 
     // `schedules::check_rights` keeps tasks out, and other owners who are not operators.
     SetSchedule(asked)    Submitters Write Permission::submit(&asked.specs) =>
-        schedules.handlers().set(context, marks, origin, asked);
+        schedules.handlers().set(context, consistency, origin, asked);
     GetSchedule(asked)    Clients LeaderRead Permission::AnyRole => schedules.handlers().get(context, &origin, asked);
     ListSchedules(asked)  Clients LeaderRead Permission::AnyRole => schedules.handlers().list(context, &origin, &asked);
     PauseSchedule(asked)  Clients Write Permission::AnyRole => schedules::pause(&origin, asked);
     ResumeSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>
         schedules.handlers().resume(context, &origin, asked);
     RunSchedule(asked)    AnySubmitter Write Permission::SubmitSomewhere =>
-        schedules.handlers().run(context, (marks, paces), origin, asked);
+        schedules.handlers().run(context, (consistency, rate_limiter), origin, asked);
     BackfillSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>
-        schedules.handlers().backfill(context, marks, origin, asked);
+        schedules.handlers().backfill(context, consistency, origin, asked);
     DeleteSchedule(asked) Clients Write Permission::AnyRole => schedules::delete(context, &origin, asked);
 
     GetQueue(asked)       Clients Read Permission::AnyRole => queries::get_queue(context, &origin, &asked);
@@ -282,14 +281,14 @@ calls! {
 
     ListDefinitions(asked) Clients Read Permission::AnyRole => definitions::list(context.state(), &origin.caller, &asked);
     RegisterDefinition(asked) AnySubmitter Write Permission::SubmitSomewhere =>
-        definitions::register(context, marks, &origin, asked);
+        definitions::register(context, consistency, &origin, asked);
     // `definitions::check_owner` keeps out other owners who are not operators.
     DeregisterDefinition(asked) AnySubmitter Write Permission::SubmitSomewhere =>
         definitions::deregister(context, &origin, asked);
     ShareDefinition(asked) Operators Write Permission::all() => definitions::share(&origin, asked);
 
     GetCaller(_)          Clients Read Permission::Nothing => access::get_caller(context, &origin);
-    GetFolders(asked)     Submitters LeaderRead folders::need(asked) =>
+    GetFolders(asked)     Submitters LeaderRead folders::permission_for(asked) =>
         folders::get(context.state(), &context.settings().folders, &origin.caller.name, &asked);
     CreateToken(asked)    Admins Write Permission::Admin => access::create_token(&origin, asked);
     ListTokens(_)         Admins Read Permission::Admin =>
@@ -335,7 +334,7 @@ calls! {
 }
 
 /// The request itself, or the task's request that a worker has wrapped in it.
-fn asked(request: &Request) -> Option<&Request> {
+fn unwrapped(request: &Request) -> Option<&Request> {
     match request {
         Request::TaskCall(call) => call.request.as_ref()?.request.as_ref(),
         request => Some(request),
@@ -344,7 +343,11 @@ fn asked(request: &Request) -> Option<&Request> {
 
 /// The roles that may make this call. The front asks before it relays, and the leader asks again.
 pub fn allows(request: &Request) -> &'static [Role] {
-    let roles = asked(request).map_or(&[][..], |asked| row(asked).0.roles());
+    let Some(inner) = unwrapped(request) else {
+        return &[];
+    };
+    let roles = audience_of(inner).roles();
+
     match request {
         // A worker may forward only requests that are open to clients.
         Request::TaskCall(_) if roles.contains(&Role::Client) => &[Role::Worker],
@@ -356,7 +359,7 @@ pub fn allows(request: &Request) -> &'static [Role] {
 
 /// Whether any coordinator may answer.
 pub fn answered_anywhere(request: &Request) -> bool {
-    asked(request).is_some_and(|asked| row(asked).1 == Kind::Read)
+    unwrapped(request).is_some_and(|inner| kind_of(inner) == Kind::Read)
 }
 
 fn not_here() -> Result<(), Refusal> {
@@ -367,238 +370,4 @@ fn not_here() -> Result<(), Refusal> {
         message,
         "",
     ))
-}
-
-impl Parts<'_> {
-    /// Takes up a call, once this coordinator leads.
-    pub(super) fn open(&mut self, call: CallId, mut caller: Caller, request: Request) {
-        if !self.context.state().has(Feature::AccessControl) {
-            // An older member would halt at an entry that contains the caller's address.
-            caller.address.clear();
-        }
-        if !self.is_allowed(call, &caller, &request) {
-            return;
-        }
-        let (origin, request) = match self.unfold(
-            CallOrigin {
-                call,
-                caller,
-                parent: None,
-            },
-            request,
-        ) {
-            Ok(asked) => asked,
-            Err(refused) => return self.context.finish(call, Err(refused)),
-        };
-        if row(&request).1 == Kind::Write && !self.needs_read(&origin.caller, &request) {
-            self.take_up(origin, request);
-        } else {
-            self.context.read(Reader::Query { origin, request });
-        }
-    }
-
-    /// Handles a call that arrives at a follower.
-    pub(super) fn arrived_at_follower(&mut self, call: CallId, caller: Caller, request: Request) {
-        if !self.is_allowed(call, &caller, &request) {
-            return;
-        }
-        if self.context.is_led() && answered_anywhere(&request) {
-            self.context.read(Reader::Query {
-                origin: CallOrigin {
-                    call,
-                    caller,
-                    parent: None,
-                },
-                request,
-            });
-        } else {
-            self.context.finish(call, Err(refusal::not_leader()));
-        }
-    }
-
-    /// Answers a write, once the jobs that it shows are at hand.
-    pub(super) fn answer_write(&mut self, call: CallId, waiter: Waiter, outcome: Outcome) {
-        let purpose =
-            self.history
-                .fetch_first(self.context, call, Purpose::Write(waiter, outcome), &[]);
-        let Some(Purpose::Write(waiter, outcome)) = purpose else {
-            return;
-        };
-        outcomes::answer(
-            self.context,
-            self.history,
-            self.pools.needs(),
-            call,
-            waiter,
-            outcome,
-        );
-    }
-
-    /// Answers a read from the state as it is now.
-    pub(super) fn answer(&mut self, origin: CallOrigin, request: Request) {
-        let call = origin.call;
-        if !self.context.calls().contains(call) {
-            return;
-        }
-        self.context.begin(Work::Call(call));
-        // At a follower, a task's call arrives here still wrapped in its worker's call.
-        match self.unfold(origin, request) {
-            Ok((origin, request)) => {
-                let asked = if origin.caller.grant.is_some() {
-                    need_of(&request).jobs()
-                } else {
-                    Vec::new()
-                };
-                let purpose = Purpose::Query(origin, request);
-                let purpose = self
-                    .history
-                    .fetch_first(self.context, call, purpose, &asked);
-                if let Some(Purpose::Query(origin, request)) = purpose {
-                    self.take_up(origin, request);
-                }
-            }
-            Err(refused) => self.context.finish(call, Err(refused)),
-        }
-    }
-
-    /// Unwraps a task's call into a call of the task's owner.
-    fn unfold(
-        &mut self,
-        origin: CallOrigin,
-        request: Request,
-    ) -> Result<(CallOrigin, Request), Refusal> {
-        match request {
-            Request::TaskCall(asked) => task_calls::unfold(
-                (self.context.state(), &mut *self.specs),
-                origin.call,
-                &origin.caller,
-                *asked,
-            ),
-            Request::ListOutputs(asked) if origin.caller.role() == Role::Worker => {
-                let call = task_calls::of_input(
-                    (self.context.state(), &mut *self.specs),
-                    &origin.caller,
-                    asked,
-                )?;
-                self.unfold(origin, Request::TaskCall(Box::new(call)))
-            }
-            request => Ok((origin, request)),
-        }
-    }
-
-    /// Resumes a call whose history segments have been read.
-    pub(super) fn go_on(&mut self, call: CallId, purpose: Purpose) {
-        match purpose {
-            Purpose::Query(origin, request) => self.answer(origin, request),
-            Purpose::Write(waiter, outcome) => self.answer_write(call, waiter, outcome),
-            Purpose::Feed => self.logs.stir(call),
-        }
-    }
-
-    /// Refuses what the caller may not do, and notes the refusal in the log.
-    fn check_rights(&mut self, origin: &CallOrigin, request: &Request) -> Result<(), Refusal> {
-        let checked = self
-            .check_roles(origin, request)
-            .and_then(|()| self.check_jobs(origin, request));
-        let Err(refused) =
-            checked.and_then(|()| schedules::check_rights(self.context.state(), origin, request))
-        else {
-            return last_admin::check(self.context.state(), &origin.caller, request);
-        };
-        if refused.code == Code::PermissionDenied as i32 {
-            if !self.context.leads() {
-                // The front then asks the leader, who alone can write to the log.
-                return Err(refusal::not_leader());
-            }
-            let jobs = need_of(request).jobs();
-            audit::note_refusal(
-                self.context,
-                &origin.caller,
-                (call_name(request), request),
-                &jobs,
-                &refused,
-            );
-        }
-        Err(refused)
-    }
-
-    fn check_roles(&self, origin: &CallOrigin, request: &Request) -> Result<(), Refusal> {
-        let caller = &origin.caller;
-        if caller.grant.is_none() || caller.role() != Role::Client {
-            return Ok(());
-        }
-        if task_calls::enters_own_job(self.context.state(), origin, request) {
-            return Ok(());
-        }
-        let need = need_of(request);
-        let whose = |job: u64| {
-            self.history
-                .state_for(self.context, origin.call, job)
-                .whose(job)
-        };
-        Rights::of(self.context.state(), caller).check(&need, whose)?;
-        self.future_job(&need)
-            .map_or(Ok(()), |job| Err(refusal::job_not_found(job)))
-    }
-
-    fn check_jobs(&self, origin: &CallOrigin, request: &Request) -> Result<(), Refusal> {
-        let specs = match request {
-            Request::SubmitJob(asked) => {
-                asked.spec.as_deref().map_or(&[][..], std::slice::from_ref)
-            }
-            Request::SubmitJobs(asked) => &asked.specs,
-            Request::PlanJobs(asked) => &asked.specs,
-            Request::SetSchedule(asked) => &asked.specs,
-            Request::DeregisterDefinition(asked) => {
-                return definitions::check_owner(
-                    self.context.state(),
-                    &origin.caller,
-                    &asked.owner,
-                );
-            }
-            Request::RetryJob(asked) => {
-                return revisions::check_rights(self.context, origin, asked);
-            }
-            _ => &[],
-        };
-        // A request with more jobs is refused for their number.
-        let mut specs = specs.iter().take(limits::JOBS_IN_A_SUBMIT);
-        specs.try_for_each(|spec| access::check_job(self.context, &origin.caller, spec))
-    }
-
-    /// A job that is to be changed and has not been submitted. Its owner can't be checked, and a command for it could land
-    /// right behind somebody else's submit.
-    fn future_job(&self, need: &Permission) -> Option<u64> {
-        let Permission::Jobs(Action::Stop | Action::Change, jobs) = need else {
-            return None;
-        };
-        let state = self.context.state();
-        jobs.iter().copied().find(|&job| {
-            state.whose(job).is_none() && state.gone(job).is_none() && !state.was_removed(job)
-        })
-    }
-
-    /// Whether it takes a confirmed read, perhaps of the history, to know if the caller may do this.
-    fn needs_read(&self, caller: &Caller, request: &Request) -> bool {
-        let is_gone = |job: &u64| self.context.state().gone(*job).is_some();
-        let is_elsewhere =
-            |need: Permission| need.jobs().iter().any(is_gone) || self.future_job(&need).is_some();
-        caller.grant.is_some() && caller.role() == Role::Client && is_elsewhere(need_of(request))
-    }
-
-    /// Refuses a call that the caller's role may not make.
-    fn is_allowed(&mut self, call: CallId, caller: &Caller, request: &Request) -> bool {
-        let allowed = allows(request).contains(&Role::try_from(caller.role).unwrap_or_default());
-        if !allowed {
-            let message = "this certificate's role may not make this call";
-            let refused = refusal::refusal(
-                Code::PermissionDenied,
-                ErrorReason::WrongRole,
-                message,
-                "use another certificate",
-            );
-            self.context.finish(call, Err(refused));
-        }
-        allowed
-    }
 }

@@ -3,145 +3,401 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proto::{
-    legacy::{self, WorkerRelease},
+    legacy::WorkerRelease,
     v1::{
-        AttemptKey, Cause, Grant, GrantedJob, Instructions, JobSpec, Kill, Manifest, Publish,
-        Resources, Rows, TimeLimit, coordinator_message, open_session::Resume,
+        AttemptKey, Cause, Grant, GrantedJob, Instructions, Kill, Manifest, Publish, Resources,
+        TimeLimit, coordinator_message::Message as ToWorker, open_session::Resume,
     },
 };
-use scheduler::{Event, Feature, Instruction, State};
+use scheduler::{Event, Instruction, State};
 
-use crate::{
-    core::context::Context,
-    jobs::{rows::RowReader, steps},
-    limits,
-    messages::CallId,
-};
+use crate::{core::context::Context, limits, messages::CallId, workers::specs::Specs};
 
-/// Decoded specs of jobs that are being granted, within [`limits::MAX_CACHED_SPEC_BYTES`].
+/// The instructions for one session: those of one entry, or all outstanding ones after a reconnect.
 #[derive(Debug, Default)]
-pub(crate) struct Specs {
-    /// The specs, by job and revision.
-    jobs: BTreeMap<(u64, u32), Spec>,
-    bytes: usize,
+pub(crate) struct InstructionBatch {
+    grants: Vec<AttemptGrant>,
+    kills: Vec<AttemptKill>,
+    /// Attempts that are to start if they are nodes of a multi-node job whose nodes are all ready.
+    starts: Vec<AttemptKey>,
+    publications: Vec<AttemptPublication>,
+    /// The current time limits, in milliseconds, of jobs whose attempts the session may hold.
+    time_limits: BTreeMap<u64, u64>,
 }
 
 #[derive(Debug)]
-struct Spec {
-    job: GrantedJob,
-    rows: Option<Rows>,
-    reader: RowReader,
-    /// Bytes of the encoded spec.
-    length: usize,
+struct AttemptGrant {
+    key: AttemptKey,
+    /// Whether the attempt is to start only when the worker has capacity for it.
+    ahead: bool,
+    resources: Option<Resources>,
 }
 
-impl Specs {
-    fn of(&mut self, state: &State, job: u64) -> Option<&mut Spec> {
-        self.of_revision(state, job, state.current_revision(job))
-    }
+#[derive(Debug)]
+struct AttemptKill {
+    key: AttemptKey,
+    cause: Cause,
+}
 
-    fn of_revision(&mut self, state: &State, job: u64, revision: u32) -> Option<&mut Spec> {
-        if !self.jobs.contains_key(&(job, revision)) {
-            let spec = Spec::read(state, job, revision)?;
-            self.bytes += spec.bytes();
-            // The oldest job is evicted first: it is the most likely to have had all its grants.
-            while self.bytes > limits::MAX_CACHED_SPEC_BYTES
-                && let Some((_, oldest)) = self.jobs.pop_first()
-            {
-                self.bytes -= oldest.bytes();
+#[derive(Debug)]
+struct AttemptPublication {
+    key: AttemptKey,
+    manifest: Manifest,
+}
+
+/// The instructions that an entry's events cause, by session.
+pub(crate) fn batches(state: &State, events: &[Event]) -> BTreeMap<u64, InstructionBatch> {
+    let mut batches: BTreeMap<u64, InstructionBatch> = BTreeMap::new();
+
+    for event in events {
+        match *event {
+            Event::Granted {
+                session,
+                key,
+                ahead,
+                resources,
+            } => {
+                let batch = batches.entry(session).or_default();
+                batch.grants.push(AttemptGrant {
+                    key,
+                    ahead,
+                    resources,
+                });
             }
-            self.jobs.insert((job, revision), spec);
-        }
-        self.jobs.get_mut(&(job, revision))
-    }
-
-    /// Whether tasks of one job have outputs of another as inputs.
-    pub(crate) fn reads_from(&mut self, state: &State, reader: u64, job: u64) -> bool {
-        let spec = self
-            .of(state, reader)
-            .and_then(|spec| spec.job.spec.as_ref());
-        spec.is_some_and(|spec| {
-            spec.inputs
-                .iter()
-                .any(|input| is_output_of(&input.source, job))
-        })
-    }
-
-    /// Whether the task of a job reads what its submitter sends.
-    pub(crate) fn takes_input(&mut self, state: &State, job: u64) -> bool {
-        self.of(state, job)
-            .and_then(|spec| spec.job.spec.as_ref())
-            .is_some_and(|spec| spec.takes_input)
-    }
-}
-
-impl Spec {
-    fn read(state: &State, job: u64, revision: u32) -> Option<Self> {
-        let encoded = state.spec_of_revision(job, revision)?;
-        let length = encoded.len();
-        let legacy_syntax = state.has_legacy_syntax(job, encoded);
-        let mut spec = JobSpec::decode(encoded).ok()?;
-        steps::resolve(&mut spec, job);
-        // The next leader may be of an older release, which ends the stream of a worker that asks for input.
-        spec.takes_input &= state.has(Feature::MachineSessions);
-        // The worker gets its own row with each grant; the whole table it has no use for.
-        let rows = spec.array.take().and_then(|array| array.rows);
-        let owner = state.submission(job)?.terms.owner;
-        let job = GrantedJob {
-            job_id: job,
-            spec: Some(spec),
-            resources: None,
-            owner,
-            time_limit_ms: 0,
-            legacy_syntax,
-            revision,
-        };
-        Some(Self {
-            job,
-            rows,
-            reader: RowReader::default(),
-            length,
-        })
-    }
-
-    /// The job in a syntax that a worker of this release reads correctly.
-    fn for_worker(&self, release: WorkerRelease) -> GrantedJob {
-        let mut job = self.job.clone();
-        if let Some(spec) = job
-            .spec
-            .as_mut()
-            .filter(|spec| spec.current_staging && release != WorkerRelease::Current)
-        {
-            super::old_outputs::spell_out_directories(spec);
-        }
-        match (&mut job.spec, release, job.legacy_syntax) {
-            (Some(spec), WorkerRelease::First, false) => legacy::to_legacy_syntax(spec),
-            (Some(spec), WorkerRelease::Second, true) => legacy::to_current_syntax(spec),
+            Event::TimeLimitChanged { job, time_limit_ms } => {
+                for session in state.sessions_of(job) {
+                    let batch = batches.entry(session).or_default();
+                    batch.time_limits.insert(job, time_limit_ms);
+                }
+            }
+            Event::NodeStarts { session, key } => {
+                let batch = batches.entry(session).or_default();
+                batch.starts.push(key);
+            }
+            Event::KillAsked {
+                session,
+                key,
+                cause,
+            } => {
+                let batch = batches.entry(session).or_default();
+                batch.kills.push(AttemptKill { key, cause });
+            }
+            Event::PublicationAssigned { session, key } => {
+                let batch = batches.entry(session).or_default();
+                if let Some(manifest) = state.publication(session, &key) {
+                    batch
+                        .publications
+                        .push(AttemptPublication { key, manifest });
+                }
+            }
             _ => {}
         }
-        job
+    }
+    batches
+}
+
+impl InstructionBatch {
+    /// All outstanding instructions for a resumed session, except those that its worker says it has.
+    pub(crate) fn for_resumed_session(state: &State, resume: &Resume) -> Self {
+        let held = AttemptSet::of(&resume.held);
+        let publishing = AttemptSet::of(&resume.publishing);
+        let mut batch = Self::default();
+        let mut jobs_with_former_limit = BTreeSet::new();
+
+        for instruction in state.instructions_of(resume.session) {
+            match instruction {
+                Instruction::Grant {
+                    key,
+                    ahead,
+                    resources,
+                    ..
+                } => {
+                    batch.starts.push(key);
+                    if has_former_time_limit(state, &key) {
+                        jobs_with_former_limit.insert(key.job_id);
+                    }
+
+                    if held.contains(&key) {
+                        // The time limit may have been changed while the worker was away.
+                        let limit_ms = state.time_limit_ms(key.job_id).unwrap_or_default();
+                        batch.time_limits.insert(key.job_id, limit_ms);
+                    } else {
+                        batch.grants.push(AttemptGrant {
+                            key,
+                            ahead,
+                            resources,
+                        });
+                    }
+                }
+                Instruction::Kill { key, cause, .. } => {
+                    batch.kills.push(AttemptKill { key, cause })
+                }
+                Instruction::Publish { key, manifest, .. } => {
+                    if !publishing.contains(&key) {
+                        batch
+                            .publications
+                            .push(AttemptPublication { key, manifest });
+                    }
+                }
+            }
+        }
+
+        // A worker applies a limit to all attempts of the job, but that of a retry is only for later ones.
+        batch
+            .time_limits
+            .retain(|job, _| !jobs_with_former_limit.contains(job));
+        batch
     }
 
-    /// Approximate memory use, in bytes.
-    fn bytes(&self) -> usize {
-        let rows = if self.rows.is_some() {
-            limits::MAX_CACHED_ROWS_BYTES
-        } else {
-            0
-        };
-        self.length + limits::MAX_CACHED_JOB_BYTES + rows
+    /// Sends the batch on the worker's stream `call`, in as many messages as its size requires. `index` is the log
+    /// index of the state that the instructions come from.
+    pub(crate) fn send(
+        &self,
+        context: &mut Context,
+        specs: &mut Specs,
+        call: CallId,
+        sent_specs: &mut SentSpecs,
+        index: u64,
+    ) {
+        let state = context.state();
+        let mut messages = InstructionMessages::new(index);
+
+        for grant in &self.grants {
+            messages.add_grant(state, specs, sent_specs, grant);
+        }
+        for (&job, &limit_ms) in &self.time_limits {
+            messages.add_time_limit(job, limit_ms);
+            sent_specs.note_time_limit(job, limit_ms);
+        }
+        for key in &self.starts {
+            messages.add_start(state, key);
+        }
+        for kill in &self.kills {
+            messages.add_kill(state, kill);
+        }
+        for publication in &self.publications {
+            messages.add_publication(state, specs, publication);
+        }
+
+        messages.send(context, call);
     }
+}
+
+/// Whether an attempt runs with another time limit than its job has now.
+fn has_former_time_limit(state: &State, key: &AttemptKey) -> bool {
+    let attempt_limit_ms = state.revision_of(key).map(|(_, limit_ms)| limit_ms);
+    attempt_limit_ms != state.time_limit_ms(key.job_id)
+}
+
+/// A set of attempts. It holds the fields of each key, because `AttemptKey` has no order.
+struct AttemptSet(BTreeSet<(u64, u32, u32)>);
+
+impl AttemptSet {
+    fn of(keys: &[AttemptKey]) -> Self {
+        let fields = keys
+            .iter()
+            .map(|key| (key.job_id, key.ordinal, key.attempt));
+        Self(fields.collect())
+    }
+
+    fn contains(&self, key: &AttemptKey) -> bool {
+        self.0.contains(&(key.job_id, key.ordinal, key.attempt))
+    }
+}
+
+/// The messages of one batch, while they are being filled.
+struct InstructionMessages {
+    finished: Vec<Instructions>,
+    current: Instructions,
+    /// The bytes of the specs, rows, starts and manifests in `current`.
+    current_bytes: usize,
+    /// The revision of each job's last grant.
+    revisions: BTreeMap<u64, u32>,
+}
+
+impl InstructionMessages {
+    fn new(index: u64) -> Self {
+        Self {
+            finished: Vec::new(),
+            current: empty_message(index),
+            current_bytes: 0,
+            revisions: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a grant, and its job's spec unless the worker has it. A grant whose job has left the state is skipped.
+    fn add_grant(
+        &mut self,
+        state: &State,
+        specs: &mut Specs,
+        sent_specs: &mut SentSpecs,
+        grant: &AttemptGrant,
+    ) {
+        let job = grant.key.job_id;
+        let Some(version) = SpecVersion::of(state, &grant.key) else {
+            return;
+        };
+        let Some(spec) = specs.of_revision(state, job, version.revision) else {
+            return;
+        };
+
+        // A worker reads the specs of a message before its grants, so a message has one revision of each job.
+        let last_revision = self.revisions.insert(job, version.revision);
+        let changes_revision = last_revision.is_some_and(|last| last != version.revision);
+        if self.is_full() || changes_revision {
+            self.begin_next();
+        }
+
+        let worker_lacks_spec = sent_specs.insert(job, version, spec.encoded_len());
+        if worker_lacks_spec {
+            self.current_bytes += spec.encoded_len();
+            self.current.jobs.push(GrantedJob {
+                resources: Some(version.resources),
+                time_limit_ms: version.time_limit_ms,
+                ..spec.for_worker(sent_specs.release)
+            });
+        }
+
+        let row = spec.row(state, grant.key.ordinal).unwrap_or_default();
+        let Some(task_index) = state.index_of(job, grant.key.ordinal) else {
+            return;
+        };
+        self.current_bytes += row.len();
+        self.current.grants.push(Grant {
+            attempt: Some(grant.key),
+            task_index,
+            row,
+            ahead: grant.ahead,
+            resources: grant.resources,
+        });
+    }
+
+    fn add_time_limit(&mut self, job_id: u64, time_limit_ms: u64) {
+        self.current.time_limits.push(TimeLimit {
+            job_id,
+            time_limit_ms,
+        });
+    }
+
+    /// Adds the start of an attempt, if it is a node of a multi-node job whose nodes are all ready.
+    fn add_start(&mut self, state: &State, key: &AttemptKey) {
+        let Some(start) = state.start_of_node(key) else {
+            return;
+        };
+        if self.is_full() {
+            self.begin_next();
+        }
+
+        self.current_bytes += start.encoded_len();
+        self.current.starts.push(start);
+    }
+
+    fn add_kill(&mut self, state: &State, kill: &AttemptKill) {
+        self.current.kills.push(Kill {
+            attempt: Some(kill.key),
+            cause: kill.cause as i32,
+            max_grace_ms: state.max_grace_ms(&kill.key),
+        });
+    }
+
+    fn add_publication(
+        &mut self,
+        state: &State,
+        specs: &mut Specs,
+        publication: &AttemptPublication,
+    ) {
+        let AttemptPublication { key, manifest } = publication;
+        let Some(task_index) = state.index_of(key.job_id, key.ordinal) else {
+            return;
+        };
+        if self.is_full() {
+            self.begin_next();
+        }
+
+        self.current_bytes += manifest.encoded_len();
+        self.current.publications.push(Publish {
+            attempt: Some(*key),
+            manifest: Some(manifest.clone()),
+            task_index,
+            has_checkpoint: specs.has_checkpoint(state, key),
+        });
+    }
+
+    fn is_full(&self) -> bool {
+        self.current_bytes >= limits::MAX_INSTRUCTION_BYTES
+    }
+
+    /// Finishes the current message, and begins an empty one.
+    fn begin_next(&mut self) {
+        let next = empty_message(self.current.index);
+        let finished = std::mem::replace(&mut self.current, next);
+        self.finished.push(finished);
+        self.current_bytes = 0;
+    }
+
+    /// Sends the finished messages, and the current one if it has an instruction.
+    fn send(self, context: &mut Context, call: CallId) {
+        for message in self.finished {
+            context.send_worker(call, ToWorker::Instructions(message));
+        }
+        if has_instructions(&self.current) {
+            context.send_worker(call, ToWorker::Instructions(self.current));
+        }
+    }
+}
+
+fn empty_message(index: u64) -> Instructions {
+    Instructions {
+        index,
+        ..Instructions::default()
+    }
+}
+
+/// Whether a message tells the worker to do anything. Specs alone don't.
+fn has_instructions(message: &Instructions) -> bool {
+    !message.grants.is_empty()
+        || !message.kills.is_empty()
+        || !message.starts.is_empty()
+        || !message.publications.is_empty()
+        || !message.time_limits.is_empty()
 }
 
 /// The newest jobs whose specs were sent on a worker's connection.
 #[derive(Debug, Default)]
 pub(crate) struct SentSpecs {
-    /// The revision, resources and time limit that each job was last sent with.
-    sent: BTreeMap<u64, (u32, Resources, u64)>,
-    /// The jobs in the order sent, with the lengths of their specs.
-    order: VecDeque<(u64, usize)>,
+    /// The version in which each job was last sent.
+    versions: BTreeMap<u64, SpecVersion>,
+    /// The jobs in the order in which they were first sent.
+    order: VecDeque<SentJob>,
     bytes: usize,
     release: WorkerRelease,
+}
+
+/// The parts of a granted job that can change. A worker needs the spec again when one of them does.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct SpecVersion {
+    revision: u32,
+    resources: Resources,
+    time_limit_ms: u64,
+}
+
+#[derive(Debug)]
+struct SentJob {
+    job: u64,
+    spec_bytes: usize,
+}
+
+impl SpecVersion {
+    /// The version that an attempt runs; `None` if its job has left the state.
+    fn of(state: &State, key: &AttemptKey) -> Option<Self> {
+        let (revision, time_limit_ms) = state.revision_of(key)?;
+        let (resources, _) = state.needs(key.job_id)?;
+        Some(Self {
+            revision,
+            resources,
+            time_limit_ms,
+        })
+    }
 }
 
 impl SentSpecs {
@@ -153,335 +409,33 @@ impl SentSpecs {
         }
     }
 
-    /// Whether the spec must be sent, again when the revision, the resources or the time limit differ.
-    fn must_send(&mut self, job: u64, length: usize, needs: (u32, Resources, u64)) -> bool {
-        match self.sent.insert(job, needs) {
-            Some(before) => before != needs,
-            None => {
-                self.order.push_back((job, length));
-                self.bytes += length;
-                while (self.order.len() > limits::MAX_SPECS_PER_CONNECTION
-                    || self.bytes > limits::MAX_SPEC_BYTES_PER_CONNECTION)
-                    && let Some((oldest, length)) = self.order.pop_front()
-                {
-                    self.sent.remove(&oldest);
-                    self.bytes -= length;
-                }
-                true
-            }
+    /// Notes this version of a job as sent. Returns true if the worker didn't have it, so that it must be sent now.
+    fn insert(&mut self, job: u64, version: SpecVersion, spec_bytes: usize) -> bool {
+        if let Some(last_version) = self.versions.insert(job, version) {
+            return last_version != version;
         }
-    }
-}
 
-/// The instructions for one session: those of one entry, or all outstanding ones after a reconnect.
-#[derive(Debug, Default)]
-pub(crate) struct InstructionBatch {
-    grants: Vec<(AttemptKey, bool, Option<Resources>)>,
-    kills: Vec<(AttemptKey, Cause)>,
-    /// Attempts that are to start if they are nodes of a multi-node job whose nodes are all ready.
-    starts: Vec<AttemptKey>,
-    publications: Vec<(AttemptKey, Manifest)>,
-    /// The current time limits, in milliseconds, of jobs whose attempts the session may hold.
-    time_limits: BTreeMap<u64, u64>,
-}
-
-/// The instructions that an entry causes, by session.
-pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, InstructionBatch> {
-    let mut sheets: BTreeMap<u64, InstructionBatch> = BTreeMap::new();
-    for event in events {
-        match event {
-            Event::Granted {
-                session,
-                key,
-                ahead,
-                resources,
-            } => {
-                sheets
-                    .entry(*session)
-                    .or_default()
-                    .grants
-                    .push((*key, *ahead, *resources));
-            }
-            Event::TimeLimitChanged { job, time_limit_ms } => {
-                for session in state.sessions_of(*job) {
-                    sheets
-                        .entry(session)
-                        .or_default()
-                        .time_limits
-                        .insert(*job, *time_limit_ms);
-                }
-            }
-            Event::NodeStarts { session, key } => {
-                sheets.entry(*session).or_default().starts.push(*key)
-            }
-            Event::KillAsked {
-                session,
-                key,
-                cause,
-            } => {
-                sheets
-                    .entry(*session)
-                    .or_default()
-                    .kills
-                    .push((*key, *cause));
-            }
-            Event::PublicationAssigned { session, key } => {
-                let manifest = state.publication(*session, key);
-                let sheet = sheets.entry(*session).or_default();
-                sheet
-                    .publications
-                    .extend(manifest.map(|manifest| (*key, manifest)));
-            }
-            _ => {}
-        }
-    }
-    sheets
-}
-
-impl InstructionBatch {
-    /// All outstanding instructions for a resumed session, except those that its worker says it has.
-    pub(crate) fn for_resumed_session(state: &State, back: &Resume) -> Self {
-        let mut sheet = Self::default();
-        let place = |key: &AttemptKey| (key.job_id, key.ordinal, key.attempt);
-        let [held, publishing] = [&back.held, &back.publishing]
-            .map(|keys| keys.iter().map(place).collect::<BTreeSet<_>>());
-        let mut with_former_limit = BTreeSet::new();
-        for instruction in state.instructions_of(back.session) {
-            if let Instruction::Grant { key, .. } = &instruction {
-                sheet.starts.push(*key);
-                if state.revision_of(key).map(|(_, limit_ms)| limit_ms)
-                    != state.time_limit_ms(key.job_id)
-                {
-                    with_former_limit.insert(key.job_id);
-                }
-            }
-            match instruction {
-                Instruction::Grant {
-                    key,
-                    ahead,
-                    resources,
-                    ..
-                } if !held.contains(&place(&key)) => {
-                    sheet.grants.push((key, ahead, resources));
-                }
-                // The time limit may have been changed while the worker was away.
-                Instruction::Grant { key, .. } => {
-                    let time_limit_ms = state.time_limit_ms(key.job_id);
-                    sheet
-                        .time_limits
-                        .insert(key.job_id, time_limit_ms.unwrap_or_default());
-                }
-                Instruction::Kill { key, cause, .. } => sheet.kills.push((key, cause)),
-                Instruction::Publish { key, manifest, .. }
-                    if !publishing.contains(&place(&key)) =>
-                {
-                    sheet.publications.push((key, manifest));
-                }
-                Instruction::Publish { .. } => {}
-            }
-        }
-        // A worker applies a limit to all attempts of the job, but that of a retry is only for later ones.
-        sheet
-            .time_limits
-            .retain(|job, _| !with_former_limit.contains(job));
-        sheet
-    }
-}
-
-impl Specs {
-    /// Sends a sheet to a session. `call` is the session's stream, and `sent` the specs already sent on it.
-    pub(crate) fn instruct(
-        &mut self,
-        context: &mut Context,
-        (call, sent): (CallId, &mut SentSpecs),
-        index: u64,
-        sheet: &InstructionBatch,
-    ) {
-        let mut instructions = Instructions {
-            index,
-            ..Instructions::default()
-        };
-        let mut full = Vec::new();
-        let mut bytes = 0;
-        let mut revisions = BTreeMap::new();
-        for (key, ahead, resources) in &sheet.grants {
-            let Some((revision, time_limit_ms)) = context.state().revision_of(key) else {
-                continue;
-            };
-            let Some(spec) = self.of_revision(context.state(), key.job_id, revision) else {
-                continue;
-            };
-            let Some((job_resources, _)) = context.state().needs(key.job_id) else {
-                continue;
-            };
-            let must_send = sent.must_send(
-                key.job_id,
-                spec.length,
-                (revision, job_resources, time_limit_ms),
-            );
-            // A worker reads the specs of a message before its grants, so a message has one revision of each job.
-            let is_mixed = revisions
-                .insert(key.job_id, revision)
-                .is_some_and(|before| before != revision);
-            if bytes >= limits::MAX_INSTRUCTION_BYTES || is_mixed {
-                full.push(std::mem::replace(
-                    &mut instructions,
-                    Instructions {
-                        index,
-                        ..Instructions::default()
-                    },
-                ));
-                bytes = 0;
-            }
-            if must_send {
-                bytes += spec.length;
-                instructions.jobs.push(GrantedJob {
-                    resources: Some(job_resources),
-                    time_limit_ms,
-                    ..spec.for_worker(sent.release)
-                });
-            }
-            let row = spec
-                .rows
-                .as_ref()
-                .and_then(|rows| spec.reader.row(context.state(), rows, key.ordinal));
-            let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else {
-                continue;
-            };
-            let row = row.unwrap_or_default();
-            bytes += row.len();
-            let attempt = Some(*key);
-            let ahead = *ahead;
-            let resources = *resources;
-            instructions.grants.push(Grant {
-                attempt,
-                task_index,
-                row,
-                ahead,
-                resources,
-            });
-        }
-        let limit = |(job, limit): (&u64, &u64)| TimeLimit {
-            job_id: *job,
-            time_limit_ms: *limit,
-        };
-        instructions
-            .time_limits
-            .extend(sheet.time_limits.iter().map(limit));
-        for (job, limit) in &sheet.time_limits {
-            // The worker changes its cached spec too, so a later return to the former limit must be sent again.
-            sent.sent
-                .entry(*job)
-                .and_modify(|(.., known)| *known = *limit);
-        }
-        for start in sheet
-            .starts
-            .iter()
-            .filter_map(|key| context.state().start_of_node(key))
+        self.order.push_back(SentJob { job, spec_bytes });
+        self.bytes += spec_bytes;
+        while self.exceeds_limits()
+            && let Some(oldest) = self.order.pop_front()
         {
-            if bytes >= limits::MAX_INSTRUCTION_BYTES {
-                full.push(std::mem::replace(
-                    &mut instructions,
-                    Instructions {
-                        index,
-                        ..Instructions::default()
-                    },
-                ));
-                bytes = 0;
-            }
-            bytes += start.encoded_len();
-            instructions.starts.push(start);
+            self.versions.remove(&oldest.job);
+            self.bytes -= oldest.spec_bytes;
         }
-        for (key, cause) in &sheet.kills {
-            let max_grace_ms = context.state().max_grace_ms(key);
-            instructions.kills.push(Kill {
-                attempt: Some(*key),
-                cause: *cause as i32,
-                max_grace_ms,
-            });
-        }
-        for (key, manifest) in &sheet.publications {
-            let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else {
-                continue;
-            };
-            if bytes >= limits::MAX_INSTRUCTION_BYTES {
-                full.push(std::mem::replace(
-                    &mut instructions,
-                    Instructions {
-                        index,
-                        ..Instructions::default()
-                    },
-                ));
-                bytes = 0;
-            }
-            bytes += manifest.encoded_len();
-            let manifest = Some(manifest.clone());
-            let spec = self
-                .of(context.state(), key.job_id)
-                .and_then(|spec| spec.job.spec.as_ref());
-            // The nodes of a multi-node job share node 0's checkpoint.
-            let has_checkpoint = spec.is_some_and(|spec| {
-                spec.checkpoint.is_some() && (spec.nodes == 0 || key.ordinal == 0)
-            });
-            instructions.publications.push(Publish {
-                attempt: Some(*key),
-                manifest,
-                task_index,
-                has_checkpoint,
-            });
-        }
-        for instructions in full {
-            context.send_worker(
-                call,
-                coordinator_message::Message::Instructions(instructions),
-            );
-        }
-        let empty = instructions.grants.is_empty()
-            && instructions.kills.is_empty()
-            && instructions.starts.is_empty()
-            && instructions.publications.is_empty()
-            && instructions.time_limits.is_empty();
-        if empty {
-            return;
-        }
-        context.send_worker(
-            call,
-            coordinator_message::Message::Instructions(instructions),
-        );
+        true
     }
-}
 
-/// Whether an input's source is an output of a job, or may be once its placeholders are replaced.
-fn is_output_of(source: &str, job: u64) -> bool {
-    let Some(named) = source.strip_prefix("job:") else {
-        return source.starts_with('{');
-    };
-    let task = named.split('/').next().unwrap_or_default();
-    task.contains('{')
-        || task
-            .split('.')
-            .next()
-            .is_some_and(|text| text.parse() == Ok(job))
-}
+    fn exceeds_limits(&self) -> bool {
+        self.order.len() > limits::MAX_SPECS_PER_CONNECTION
+            || self.bytes > limits::MAX_SPEC_BYTES_PER_CONNECTION
+    }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_input_names_the_job_whose_output_it_is() {
-        for (source, expected) in [
-            ("job:41/a", true),
-            ("job:41.7/a", true),
-            ("job:41", true),
-            ("job:{line}/a", true),
-            ("{line}", true),
-            ("job:4/41", false),
-            ("job:4.41/a", false),
-            ("s3://b/job:41/a", false),
-            ("job:", false),
-        ] {
-            assert_eq!(is_output_of(source, 41), expected, "{source}");
+    /// Notes a new time limit as sent. The worker changes its cached spec too, so a later return to the former limit
+    /// must be sent again.
+    fn note_time_limit(&mut self, job: u64, time_limit_ms: u64) {
+        if let Some(version) = self.versions.get_mut(&job) {
+            version.time_limit_ms = time_limit_ms;
         }
     }
 }
