@@ -109,10 +109,10 @@ impl<'s> Planner<'s> {
     /// The first queued task at or above `from`, with the holders of its inputs.
     fn locate_from(&mut self, head: &Head, from: u32) -> Option<LocatedTask> {
         let ordinal = self.queued_from(head, from)?;
-        let spec = self.job(head.job_id()).text.spec();
+        let job = self.job(head.job_id());
 
         let locality = self.locality.as_deref_mut()?;
-        let holders = locality.holders(head.job_id(), spec, ordinal)?;
+        let holders = locality.holders(head.job_id(), job.text.spec(), ordinal)?;
         Some(LocatedTask { ordinal, holders })
     }
 }
