@@ -255,7 +255,7 @@ impl<'s> Planner<'s> {
             || self.has_reserved_first(job, &reservation.holder)
     }
 
-    /// Whether a job has a reservation that is no younger than the `other` job's, and of no lesser standing.
+    /// Whether a job has a reservation that this plan took up no later than the `other` job's, and of no lesser standing.
     fn has_reserved_first(&self, job: &Contender, other: &Contender) -> bool {
         let mut holders = self
             .reserving
