@@ -820,7 +820,8 @@ impl Core {
         );
     }
 
-    /// Proposes a `Tick` when a timer of the state has expired. One tick at most is in flight.
+    /// Proposes a `Tick` when a timer has expired or spending must be metered. It proposes no further one until an
+    /// entry of its own is applied or dropped.
     fn fire_timers(&mut self) {
         let is_paused = self.context.now_ms() < self.tick_not_before_ms;
         if self.tick_in_flight || is_paused || !self.context.is_tick_due() {

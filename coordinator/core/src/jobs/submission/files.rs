@@ -19,7 +19,8 @@ const MIN_CHECKPOINT_INTERVAL_MS: u64 = 1_000;
 const MAX_FORK_SERVER_FILES: usize = 16;
 const MAX_FORK_SERVER_GROUP_BYTES: usize = 64;
 
-/// Checks a job's inputs, outputs, checkpoint and uploaded files. None may be on S3 below `grid_prefix`.
+/// Checks a job's inputs, outputs, checkpoint and uploaded files. No input, and no output prefix that the submitter
+/// chose, may be below `grid_prefix`.
 pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<(), Refusal> {
     for input in &spec.inputs {
         check_input(input)?;
