@@ -97,7 +97,11 @@ pub fn build(
     assemble(options, script, command, default_queue)
 }
 
-/// Builds a job; `options` override the script's. With a script, `command` holds its arguments.
+/// Builds a job, and checks everything that needs no grid. `options` override the script's directives. With a script,
+/// `command` holds its arguments.
+///
+/// What only the grid knows stays beside the spec until the job is sent: the id of the job `last`, the files and rows
+/// that are reused from earlier jobs, and the meaning of `#SBATCH` options such as `--partition`.
 pub fn assemble(
     mut options: Options,
     mut script: Option<Script>,
@@ -105,12 +109,13 @@ pub fn assemble(
     default_queue: Option<&str>,
 ) -> Result<PreparedJob, Failure> {
     let mut notes = Vec::new();
-    let mut placement = None;
+    let mut slurm_placement = None;
     if let Some(script) = &mut script {
-        placement = merge_script(&mut options, script);
+        slurm_placement = merge_script(&mut options, script);
         notes = mem::take(&mut script.notes);
     }
 
+    // `--out-optional` and `--out-stream` may apply to outputs that the script has just added.
     marked_outputs::add(&mut options)?;
     marked_outputs::check(&options)?;
     check_command(&options, script.as_ref(), &command)?;
@@ -126,6 +131,7 @@ pub fn assemble(
     let inputs = Inputs::take(&mut options, &mut chunks)?;
     let dependencies = Dependencies::of(&options);
 
+    // The fields that are named here need more than one option. `Options::spec` converts all the others.
     let name = options.name.take();
     let queue = options.queue.take().or(default_queue.map(str::to_owned));
     let mut spec = JobSpec {
@@ -158,22 +164,25 @@ pub fn assemble(
     notes.extend(Overwrites::of_array(&spec));
     notes.extend(spec.outputs.iter().filter_map(overwrites::doubled_name));
 
+    let reused_from_earlier_jobs = Former {
+        rows: None,
+        files: inputs.former_files,
+        environment: options.requirements.as_ref().and_then(Upload::former),
+    };
     let mut prepared = PreparedJob {
         spec,
         chunks,
         sources: inputs.sources,
         after_last: dependencies.on_last,
-        former: Former {
-            rows: None,
-            files: inputs.former_files,
-            environment: options.requirements.as_ref().and_then(Upload::former),
-        },
-        placement,
+        former: reused_from_earlier_jobs,
+        placement: slurm_placement,
         first_rows: Vec::new(),
         notes,
     };
+    // A sweep or a sheet makes the job an array, with one task for each row.
     add_rows(&mut prepared, row_source.as_ref())?;
 
+    // The grid refuses any spec that is too large, but can't name the script as the cause.
     if let Some(script_name) = script_name
         && prepared.spec.encoded_len() > SPEC_BYTES
     {

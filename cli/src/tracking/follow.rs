@@ -32,7 +32,7 @@ use crate::{
 /// Tasks of an array that are followed at once.
 const PARALLEL_TASKS: usize = 16;
 /// When a job has ended and nothing came of its logs for so many rounds in which the grid answered, nothing more will.
-const QUIET_ROUNDS: u32 = 5;
+const MAX_IDLE_ROUNDS: u32 = 5;
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Lines of several tasks are buffered until complete. A line longer than this is split, with a warning.
 const MAX_LINE_BYTES: usize = 16 << 20;
@@ -454,28 +454,21 @@ impl Followers {
         copied
     }
 
-    /// Waits for the rest of the logs. Gives up after `QUIET_ROUNDS` rounds in a row in which the grid answers, but no
-    /// piece arrives.
+    /// Waits for the rest of the logs, and through any outage of the grid. Gives up after `MAX_IDLE_ROUNDS` rounds in a
+    /// row in which the grid answers, but no piece of a log arrives.
     async fn finish(&mut self) -> Result<(), Failure> {
-        let mut quiet_rounds = 0;
-        while quiet_rounds < QUIET_ROUNDS {
+        let mut idle_rounds = 0;
+        while idle_rounds < MAX_IDLE_ROUNDS {
             let pieces_before = self.copied_pieces.load(Ordering::Relaxed);
 
             match timeout(ROUND_INTERVAL, self.copies.join_next()).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(joined)) => {
                     self.check_ended_copy(joined)?;
-                    quiet_rounds = 0;
+                    idle_rounds = 0;
                 }
-                Err(_elapsed) => {
-                    let has_new_pieces =
-                        self.copied_pieces.load(Ordering::Relaxed) != pieces_before;
-                    if has_new_pieces || is_unreachable(&self.grid, self.job_id).await {
-                        quiet_rounds = 0;
-                    } else {
-                        quiet_rounds += 1;
-                    }
-                }
+                Err(_elapsed) if self.may_get_more(pieces_before).await => idle_rounds = 0,
+                Err(_elapsed) => idle_rounds += 1,
             }
         }
 
@@ -484,6 +477,12 @@ impl Followers {
             "can't tell whether the logs are complete; printed everything available",
         );
         Ok(())
+    }
+
+    /// Whether more of the logs may still come: a piece has just arrived, or only an outage keeps it away.
+    async fn may_get_more(&self, pieces_before: u64) -> bool {
+        let has_new_pieces = self.copied_pieces.load(Ordering::Relaxed) != pieces_before;
+        has_new_pieces || is_unreachable(&self.grid, self.job_id).await
     }
 }
 

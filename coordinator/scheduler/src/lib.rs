@@ -20,10 +20,11 @@
         clippy::disallowed_types
     )
 )]
-// `apply` has integers only, so that every replica and release computes the same. Plans and views may use floats.
+// `apply` has integers only, so that every replica and release computes the same. Its readers may use floats.
 #![cfg_attr(not(test), warn(clippy::float_arithmetic, clippy::cast_precision_loss))]
 
 mod apply;
+#[allow(clippy::float_arithmetic)]
 mod explain;
 mod job;
 #[allow(clippy::float_arithmetic, clippy::cast_precision_loss)]

@@ -60,7 +60,7 @@ impl State {
 
     /// The state of a dependency as far as the whole job waits for it. An edge between tasks holds up only single
     /// tasks, and stays open.
-    fn bearing_on_whole_job(&self, edge: &Edge) -> DependencyState {
+    fn edge_state_for_whole_job(&self, edge: &Edge) -> DependencyState {
         if edge.is_by_task() {
             DependencyState::Open
         } else {
@@ -201,7 +201,11 @@ impl Transition<'_> {
         true
     }
 
-    /// Releases a job whose dependencies are all met; skips it when one can't be met any more.
+    /// Evaluates the dependencies of a job that still waits as a whole, and records which are met.
+    ///
+    /// The job is skipped if one can't be met any more. It is released, which starts its time limits, once all are met
+    /// and it has no start time left; [`Self::end_delays`] clears that. Edges between tasks don't hold up the release:
+    /// [`Self::weigh_twins`] enforces them for each task.
     pub(super) fn weigh_dependencies(&mut self, id: u64) {
         let Some(job) = self.state.unreleased_job(id) else {
             return;
@@ -210,7 +214,7 @@ impl Transition<'_> {
         let edges = job.after();
         let states: Vec<DependencyState> = edges
             .iter()
-            .map(|edge| self.state.bearing_on_whole_job(edge))
+            .map(|edge| self.state.edge_state_for_whole_job(edge))
             .collect();
         let met: Vec<bool> = states
             .iter()
@@ -221,15 +225,16 @@ impl Transition<'_> {
             .position(|state| *state == DependencyState::Impossible);
 
         let edges_changed = zip(edges, &met).any(|(edge, is_met)| edge.met != *is_met);
-        let all_met = zip(edges, &met).all(|(edge, is_met)| *is_met || edge.is_by_task());
-        let releases = all_met && job.not_before_ms().is_none();
+        let waits_for_job = zip(edges, &met).any(|(edge, is_met)| !is_met && !edge.is_by_task());
+        let waits_for_start_time = job.not_before_ms().is_some();
+        let releases = !waits_for_job && !waits_for_start_time;
         if !edges_changed && !releases && first_impossible.is_none() {
             return;
         }
 
         let job = self.state.jobs.get_mut(id).expect("it was found");
         if edges_changed {
-            // A met edge stays met, so a retry of this job waits only for the other edges.
+            // An edge with this flag always evaluates as met, so a retry of this job waits only for the others.
             for (edge, is_met) in zip(&mut job.extra_mut().after, met) {
                 edge.met = is_met;
             }

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use prost::Message;
 use rustix::{
     fs::{OFlags, fcntl_setfl},
@@ -145,7 +146,7 @@ fn start(shared: &Shared, order: Exec, control: &Arc<UnixStream>) -> io::Result<
             of_guest: [_, stdout, stderr],
             of_agent,
         },
-    ) = spawn(&visit, order)
+    ) = start_guest(&visit, order)
         .map_err(|error| io::Error::other(format!("can't start the command: {error}")))?;
     send_descriptors(control, &of_agent);
     shared
@@ -154,31 +155,32 @@ fn start(shared: &Shared, order: Exec, control: &Arc<UnixStream>) -> io::Result<
     Ok([stdout, stderr])
 }
 
-fn spawn(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
-    let mut spawn = Spawn {
-        argv: order.argv,
-        ..visit.spawn.clone()
-    };
-    if !order.term.is_empty() {
-        spawn.env.retain(|entry| !entry.starts_with(b"TERM="));
-        spawn.env.push(format!("TERM={}", order.term).into());
-    }
-    let mut prepared = Prepared::new(&spawn).map_err(|error| io::Error::other(error.detail))?;
+/// Starts the command of `millgrid task exec`, the *guest*, as the user and in the sandbox of the task that it visits.
+/// Returns its process, and both ends of its terminal or pipes.
+fn start_guest(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
+    let confinement = &visit.confinement;
+
+    let command = guest_command(&visit.spawn, order.argv, &order.term);
+    let mut prepared = Prepared::new(&command).map_err(|error| io::Error::other(error.detail))?;
     prepared.has_terminal = order.terminal.is_some();
-    visit
-        .confinement
-        .sandbox
-        .iter()
-        .try_for_each(|sandbox| sandbox.receive_guest())?;
-    let ends = order
-        .terminal
-        .map_or_else(pipes, |window| terminal_in(&visit.confinement, window))?;
-    ends.of_guest
-        .iter()
-        .try_for_each(|end| prepared.isolation.own(end))?;
-    ends.of_agent
-        .iter()
-        .try_for_each(|end| fcntl_setfl(end, OFlags::NONBLOCK))?;
+
+    // This fails if no thread can enter the sandbox, and keeps it from being used for another task.
+    if let Some(sandbox) = &confinement.sandbox {
+        sandbox.receive_guest()?;
+    }
+
+    let ends = match order.terminal {
+        Some(window) => terminal_in(confinement, window)?,
+        None => pipes()?,
+    };
+    // Only the owner of a pipe may open it again, as programs do with `/dev/stdout`.
+    for end in &ends.of_guest {
+        prepared.isolation.own(end)?;
+    }
+    for end in &ends.of_agent {
+        fcntl_setfl(end, OFlags::NONBLOCK)?;
+    }
+
     let [stdin, stdout, stderr] = ends.of_guest.each_ref().map(AsRawFd::as_raw_fd);
     let files = ChildFiles {
         stdin: Some(stdin),
@@ -186,10 +188,24 @@ fn spawn(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
         stderr,
         control: None,
     };
-    let spawned = visit
-        .confinement
-        .spawn(prepared, files, visit.tag, &mut Stack::new()?)?;
+    // With the task's tag, the guest and its descendants count as processes of the task.
+    let spawned = confinement.spawn(prepared, files, visit.tag, &mut Stack::new()?)?;
+
     Ok((spawned, ends))
+}
+
+/// The task's own order with another command, and with the caller's `TERM` if there is one.
+fn guest_command(task: &Spawn, argv: Vec<Bytes>, term: &str) -> Spawn {
+    let mut command = Spawn {
+        argv,
+        ..task.clone()
+    };
+    if !term.is_empty() {
+        command.env.retain(|entry| !entry.starts_with(b"TERM="));
+        command.env.push(format!("TERM={term}").into());
+    }
+
+    command
 }
 
 fn pipes() -> io::Result<Ends> {

@@ -191,25 +191,35 @@ impl Transition<'_> {
 }
 
 impl State {
-    /// Clears the evidence against a worker on which a task succeeded, and adds to that against the worker on which
-    /// the task's previous attempt failed to stage.
-    pub(super) fn weigh_success(&mut self, id: u64, key: &AttemptKey) {
+    /// Draws two conclusions from an attempt's success: its own worker is healthy, and a worker that failed to stage
+    /// the same task just before is to blame for that.
+    pub(super) fn weigh_success(&mut self, session_id: u64, key: &AttemptKey) {
+        self.clear_evidence(session_id);
+
+        if let Some(failed_session_id) = self.session_that_failed_to_stage(key)
+            && failed_session_id != session_id
+        {
+            self.note_staged_elsewhere(failed_session_id);
+        }
+    }
+
+    fn clear_evidence(&mut self, session_id: u64) {
         // A quarantine keeps its evidence: tasks that were staged before the fault may still succeed.
-        if let Some(session) = self.sessions.get_mut(&id)
+        if let Some(session) = self.sessions.get_mut(&session_id)
             && session.health.quarantined.is_none()
         {
             session.health.evidence = Evidence::default();
         }
+    }
 
-        if let Some(other_id) = self.session_that_failed_to_stage(key)
-            && other_id != id
-            && let Some(other) = self.sessions.get_mut(&other_id)
+    /// Counts it against a worker that another one staged a task which it couldn't. A worker that has no recent failures
+    /// any more has recovered, and is spared.
+    fn note_staged_elsewhere(&mut self, session_id: u64) {
+        if let Some(session) = self.sessions.get_mut(&session_id)
+            && !session.health.failed_jobs.is_empty()
         {
-            let is_still_failing = !other.health.failed_jobs.is_empty();
-            if is_still_failing {
-                let evidence = &mut other.health.evidence;
-                evidence.staged_elsewhere = evidence.staged_elsewhere.saturating_add(1);
-            }
+            let evidence = &mut session.health.evidence;
+            evidence.staged_elsewhere = evidence.staged_elsewhere.saturating_add(1);
         }
     }
 
