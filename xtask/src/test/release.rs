@@ -5,7 +5,7 @@ mod platforms;
 
 use std::{fs, path::PathBuf, process::Command};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 
 use super::{StepContext, Tally};
 use crate::{package, process};
