@@ -6,6 +6,7 @@ import re
 import shlex
 import ssl
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -85,7 +86,41 @@ schedule backfill yearly --from 2024-01-01 --to 2024-06-01
 schedule pause yearly
 schedule resume yearly
 schedule rm yearly
+pool set cpu --price dev=1 --shared-limit all=64
+pool show cpu
+pool simulate --default-pools --history 1d
+budget set lab --limit 0 --queue lab
+submit --queue lab --max-cost 5 -- true
+show last
+submit --plan --time 1h --max-cost 5 -- true
+budget ls
+budget rm lab
+submit --cpus 0.1 --out out --webhook file:absent -- sh -c 'touch out; printenv FIX'
+wait last --any-outcome
+job fetch last --failed --to failed
+retry last --env FIX=1 --time 1h
+wait last
+show last --tasks --attempts
+job fetch last --to fetched
+job clean last
+ls --cost --by owner --all
+cluster status
+submit --cpus 0.1 -- sleep 600
+task forward last 0:1
+batch serve --port 0
+batch exec -- REGISTER_ETL
+batch share etl
 """
+#: The command that registers a job definition. No task runs in its image.
+REGISTER_ETL = [
+    sys.executable,
+    str(Path(__file__).resolve().parents[1] / "upgrade/batch_call.py"),
+    "registerjobdefinition",
+    '{"jobDefinitionName": "etl", "type": "container",'
+    ' "containerProperties": {"image": "registry.invalid/etl", "vcpus": 1, "memory": 64}}',
+]
+#: Commands that print one document, and then run until they are stopped.
+ENDLESS = ("task forward", "batch serve")
 FAILING = {"wait 2", "show 999"}
 #: Objects whose keys are data, not field names.
 MAPS = {"labels", "env"}
@@ -113,9 +148,12 @@ def json_and_metrics(millgrid: Path) -> Iterator[str]:
                 if time.monotonic() > deadline:
                     raise TimeoutError("the pool's worker did not join")
                 time.sleep(0.1)
-            for command in COMMANDS.strip().splitlines():
+            for command in COMMANDS.replace("REGISTER_ETL", shlex.join(REGISTER_ETL)).strip().splitlines():
                 head, separator, tail = command.partition(" -- ")
-                output = run(f"{head} -o json{separator}{tail}", check=command not in FAILING)
+                if command.startswith(ENDLESS):
+                    output = _first_document([str(millgrid), *shlex.split(command), "-o", "json"], variables)
+                else:
+                    output = run(f"{head} -o json{separator}{tail}", check=command not in FAILING)
                 # Some commands only prepare the grid, and print plain text.
                 if output.startswith(("{", "[")):
                     yield from _fields(f"json {' '.join(head.split()[:3])}: ", json.loads(output))
@@ -125,6 +163,21 @@ def json_and_metrics(millgrid: Path) -> Iterator[str]:
                         yield from _metrics(listener["address"], variables)
         finally:
             run("dev down", check=False)
+
+
+def _first_document(words: list[str], variables: dict[str, str]) -> str:
+    """Stops a command once it has printed a document. It is repeated while it fails, since its task may not run yet."""
+    deadline = time.monotonic() + TIMEOUT
+    while time.monotonic() < deadline:
+        with subprocess.Popen(words, env=variables, stdout=subprocess.PIPE, text=True) as process:
+            document = ""
+            for line in process.stdout or ():
+                document += line
+                if line.rstrip().endswith("}") and not line.startswith(" "):
+                    process.terminate()
+                    return document
+        time.sleep(0.1)
+    raise TimeoutError(f"`{shlex.join(words)}` printed no document")
 
 
 def _fields(scope: str, value: Any) -> Iterator[str]:
