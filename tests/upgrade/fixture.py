@@ -1,7 +1,7 @@
 """Writes a stored fixture: a coordinator's data directory as a release leaves it, and what it must contain.
 
 Usage: fixture.py PROGRAMS FILE. `cargo xtask upgrade-test COMMIT --fixture` runs it with the programs of that release.
-The archive holds `data/`, `expected.json` and, from rules version 8 on, the `archives/` of the grid's prefix on S3.
+FILE is named `COMMIT.tar.gz`. It holds `data/`, `expected.json`, and those of `STORED` that the release has written.
 `tests/e2e/tests/grid/releases.rs` reads it.
 """
 
@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from fixture_features import Features
+from fixture_rules_9 import Rules9
 from grid import Grid, expect, until
 
 WORKER = "former-worker"
@@ -32,6 +33,8 @@ KINDS = [
 ]
 #: Commands whose JSON output must survive the upgrade, besides those about each finished job.
 LISTINGS = [["queue", "show", "nightly"], ["license", "ls"]]
+#: The directories of the grid's prefix on S3 that are kept: archives from rules version 8 on, the others from 9 on.
+STORED = ["archives", "results", "failed"]
 
 
 def fill(grid: Grid) -> dict[str, Any]:
@@ -46,10 +49,14 @@ def fill(grid: Grid) -> dict[str, Any]:
     for job in twins:
         expect(f"job {job}", grid.wait_for(job)["state"], "succeeded")
     outputs = [grid.output(job) for job in twins]
+    verbs = grid.run("--help").split()
     # The history, the snapshot and the log each have a format of their own.
-    features = Features(grid) if "schedule" in grid.run("--help").split() else None
+    features = Features(grid) if "schedule" in verbs else None
+    rules_9 = Rules9(grid) if "budget" in verbs else None
     if features:
         features.add_finished("history")
+    if rules_9:
+        rules_9.add("history")
     archived = [
         grid.submit("--name", "outputs-{job}", "--out", "*.txt=s3://dev/out/", "--", "touch", "result.txt"),
         grid.submit("--label", "team=a", "--array", "0-3", "--", "sh", "-c", "exit {index}"),
@@ -69,6 +76,8 @@ def fill(grid: Grid) -> dict[str, Any]:
     if features:
         features.add_finished("snapshot")
         features.add_held("snapshot")
+    if rules_9:
+        rules_9.add("snapshot")
 
     # The snapshot gets some of the unfinished jobs, and the log behind it the others.
     grid.run("worker", "drain", WORKER)
@@ -81,12 +90,15 @@ def fill(grid: Grid) -> dict[str, Any]:
         grid.configure("c1", snapshot_commands=1_000_000)
         features.add_finished("log")
         features.add_held("log")
+    if rules_9:
+        rules_9.add("log")
     held = grid.submit("--hold", *KINDS[0])
     dependent = grid.submit("--after", str(held), *KINDS[1])
 
     finished = [*archived[:2], cancelled]
     commands = [*LISTINGS, *(["show", str(job), "--tasks"] for job in finished), ["job", "outputs", str(archived[0])]]
     commands += features.commands if features else []
+    commands += rules_9.commands if rules_9 else []
     runs = [*zip(queued, outputs, strict=True), (held, outputs[0]), (dependent, outputs[1]), (retried, outputs[0])]
     return {
         "rules_version": grid.json("cluster", "history")["rules_version"],
@@ -98,6 +110,7 @@ def fill(grid: Grid) -> dict[str, Any]:
         "runs": [{"job": job, "output": output} for job, output in runs],
         "multi_node": features.held if features else [],
         "schedules": features.schedules if features else [],
+        **(rules_9.expected() if rules_9 else {}),
     }
 
 
@@ -119,6 +132,8 @@ def main(programs: Path, target: Path) -> None:
     """Runs a grid of one coordinator, and archives its data directory."""
     root = Path(tempfile.mkdtemp(prefix="millgrid-fixture-"))
     grid = Grid(root, programs, ["c1"], [WORKER])
+    # Jobs store the URLs of their results, so the test must use the same prefix, in a bucket that it shares.
+    grid.prefix = f"fixture-{target.name.removesuffix('.tar.gz')}"
     try:
         grid.create()
         (root / "expected.json").write_text(json.dumps(fill(grid), indent=1) + "\n")
@@ -131,8 +146,9 @@ def main(programs: Path, target: Path) -> None:
     with tarfile.open(target, "w:gz") as archive:
         archive.add(root / "c1", "data", filter=anonymous)
         archive.add(root / "expected.json", "expected.json", filter=anonymous)
-        if (archives := root / "s3/dev/.millgrid/archives").exists():
-            archive.add(archives, "archives", filter=anonymous)
+        for name in STORED:
+            if (directory := root / "s3/dev" / grid.prefix / name).exists():
+                archive.add(directory, name, filter=anonymous)
     shutil.rmtree(root)
 
 

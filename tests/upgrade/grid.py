@@ -69,6 +69,8 @@ class Grid:
         self.shared = root / "shared"
         #: Whether the grid begins with the release of rules 2, which has no backups, sandbox or health listener.
         self.is_first_release = b"backup" not in subprocess.check_output([programs / "millgrid", "cluster", "--help"])
+        #: The coordinators' `grid_prefix` in the bucket `dev`. Set it before `create`.
+        self.prefix = ".millgrid"
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._keys: dict[str, dict[str, object]] = {}
         ports = iter(list(free_ports(1 + 4 * len(coordinators))))
@@ -107,7 +109,7 @@ class Grid:
         self.run("cluster", "issue-cert", "--ca", authority, "--role", "client", "--name", "ada")
         self._spawn("s3", [self.programs / "millgrid", "dev", "s3-server", "--listen", self._s3, "--root", "s3"])
         for name, (grpc, peer, http, _) in self._ports.items():
-            self.configure(name, data_dir=name, grid_prefix="s3://dev/.millgrid/", history_pause="1s")
+            self.configure(name, data_dir=name, grid_prefix=f"s3://dev/{self.prefix}/", history_pause="1s")
             self.configure(name, listen=f"127.0.0.1:{grpc}", address=f"https://127.0.0.1:{grpc}")
             self.configure(name, peer_listen=f"127.0.0.1:{peer}", peer_address=f"127.0.0.1:{peer}")
             self.configure(name, http_listen=f"127.0.0.1:{http}", snapshot_commands=40)
@@ -117,15 +119,15 @@ class Grid:
         until("the cluster is bootstrapped", lambda: [self.run("cluster", "bootstrap", *flags)])
         until("there is a leader", self.leader)
         for name in self.workers:
-            self._start_new_worker(name, {"host": name})
+            self._start_new_worker(name, {"host": name}, cpus=4)
 
-    def add_worker(self, name: str, labels: dict[str, str]) -> None:
+    def add_worker(self, name: str, labels: dict[str, str], cpus: float = 4) -> None:
         """Adds a worker to the running grid."""
         self.workers = [*self.workers, name]
-        self._start_new_worker(name, labels)
+        self._start_new_worker(name, labels, cpus)
 
-    def _start_new_worker(self, name: str, labels: dict[str, str]) -> None:
-        self.configure(name, endpoints=self._endpoints, state_dir=str(self.root / name), cpus=4, memory="1G")
+    def _start_new_worker(self, name: str, labels: dict[str, str], cpus: float) -> None:
+        self.configure(name, endpoints=self._endpoints, state_dir=str(self.root / name), cpus=cpus, memory="1G")
         self.configure(name, **{f"labels.{key}": value for key, value in labels.items()})
         self._identify(name, "worker")
         self.start(name, self.programs)

@@ -2,6 +2,8 @@
 //!
 //! `cargo xtask upgrade-test COMMIT --fixture` writes the archives in `fixtures/`.
 
+mod rules_9;
+
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -53,6 +55,33 @@ fn the_data_of_rules_7_opens_and_its_jobs_keep_their_meaning() {
 #[test]
 fn the_data_of_rules_8_opens_with_its_multi_node_jobs_evictions_schedules_archives_and_pools() {
     let (mut cluster, _s3, expected) = check_fixture("6f1baf8a");
+    check_rules_8(&mut cluster, &expected);
+}
+
+#[test]
+fn the_data_of_rules_9_opens_with_its_budgets_results_webhooks_and_other_new_state() {
+    let mut cluster = Cluster::prepare(NetworkMode::Loopback);
+    let webhook_server = rules_9::WebhookServer::start(&mut cluster);
+    cluster.set(
+        "worker-1",
+        "MILLGRID_WORKER_LABELS",
+        r#"{instance_type="fixture"}"#,
+    );
+    let (_s3, expected) = open_fixture("ce26fefa", &mut cluster);
+
+    rules_9::check_reservations(&cluster, &expected);
+    restart_from_new_snapshot(&mut cluster);
+    rules_9::check_webhooks(&cluster, &expected, &webhook_server);
+    rules_9::check_budgets(&cluster, &expected);
+    rules_9::check_results(&cluster, &expected);
+    check_jobs(&mut cluster, &expected);
+    check_rules_8(&mut cluster, &expected);
+    rules_9::check_definitions(&cluster, &expected);
+    rules_9::check_runs(&cluster, &expected);
+}
+
+/// Runs the held multi-node jobs and the schedules that fixtures have from rules version 8 on.
+fn check_rules_8(cluster: &mut Cluster, expected: &Value) {
     cluster.prepare_worker("worker-2");
     cluster.start_one("worker-2");
     let held = list(&expected["multi_node"]);
@@ -62,21 +91,29 @@ fn the_data_of_rules_8_opens_with_its_multi_node_jobs_evictions_schedules_archiv
         cluster
             .millgrid(["job", "release", &run["job"].to_string()])
             .ok();
-        assert_eq!(output(&cluster, whole(run, "job")), words(&run["output"]));
+        assert_eq!(output(cluster, whole(run, "job")), words(&run["output"]));
     }
     for schedule in schedules {
         let job = cluster
             .millgrid(["schedule", "run", text(schedule, "name")])
             .ok()
             .id();
-        assert_eq!(output(&cluster, job), words(&schedule["output"]));
+        assert_eq!(output(cluster, job), words(&schedule["output"]));
     }
 }
 
 /// Checks what all fixtures have. Returns the running cluster, the grid that provides its S3, and `expected.json`.
 fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
     let mut cluster = Cluster::prepare(NetworkMode::Loopback);
-    let expected = unpack(commit, &cluster);
+    let (s3, expected) = open_fixture(commit, &mut cluster);
+    restart_from_new_snapshot(&mut cluster);
+    check_jobs(&mut cluster, &expected);
+    (cluster, s3, expected)
+}
+
+/// Starts `c1` on a fixture, and waits until it leads. Returns the grid that provides S3, and `expected.json`.
+fn open_fixture(commit: &str, cluster: &mut Cluster) -> (Test, Value) {
+    let expected = unpack(commit, cluster);
     // The logs of finished tasks are on S3.
     let s3 = Grid::shared();
     cluster.set(
@@ -84,11 +121,13 @@ fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
         "MILLGRID_COORDINATOR_GRID_PREFIX",
         format!("s3://dev/fixture-{commit}/"),
     );
-    let archives = cluster.folder().join("archives");
     let prefix = s3.object(&format!("fixture-{commit}"));
-    if archives.exists() {
-        fs::create_dir_all(&prefix).unwrap();
-        fs::rename(archives, prefix.join("archives")).unwrap();
+    for name in ["archives", "results", "failed"] {
+        let stored = cluster.folder().join(name);
+        if stored.exists() {
+            fs::create_dir_all(&prefix).unwrap();
+            fs::rename(stored, prefix.join(name)).unwrap();
+        }
     }
     for (name, program) in [
         ("c1", "COORDINATOR"),
@@ -107,28 +146,36 @@ fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
     ["worker-1", "worker-2"]
         .iter()
         .for_each(|name| cluster.set(name, "MILLGRID_WORKER_MULTI_NODE", "true"));
-    // Each command causes a snapshot, so that the restart below reads one that this release wrote.
+    // Each command causes a snapshot, so that a restart reads one that this release wrote.
     cluster.set("c1", "MILLGRID_COORDINATOR_SNAPSHOT_COMMANDS", "1");
     cluster.start_one("c1");
     cluster.leader();
+    (s3, expected)
+}
+
+/// Restarts `c1` once it has raised the rules and written a snapshot.
+fn restart_from_new_snapshot(cluster: &mut Cluster) {
     until("the rules are raised", SHORT_TIMEOUT, || {
         whole(&cluster.json(&["cluster", "history"]), "rules_version") >= 9
     });
-    let before = snapshots(&cluster);
+    let before = snapshots(cluster);
     until("there is a new snapshot", SHORT_TIMEOUT, || {
         cluster
             .millgrid(["license", "set", "solver", "--total", "2"])
             .ok();
-        snapshots(&cluster) != before
+        snapshots(cluster) != before
     });
     cluster.kill("c1");
     cluster.unset("c1", "MILLGRID_COORDINATOR_SNAPSHOT_COMMANDS");
     cluster.start_one("c1");
     cluster.leader();
+}
 
+/// Compares the recorded answers, starts `worker-1`, and checks the output of the jobs that all fixtures have.
+fn check_jobs(cluster: &mut Cluster, expected: &Value) {
     assert_eq!(
         list(&cluster.json(&["ls", "--all"])).len() as u64,
-        whole(&expected, "jobs")
+        whole(expected, "jobs")
     );
     for recorded in list(&expected["answers"]) {
         let command = words(&recorded["command"]);
@@ -148,7 +195,7 @@ fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
         .ok();
     for run in list(&expected["runs"]) {
         assert_eq!(
-            output(&cluster, whole(run, "job")),
+            output(cluster, whole(run, "job")),
             words(&run["output"]),
             "{run}"
         );
@@ -162,18 +209,18 @@ fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
         .stdout;
     fs::write(cluster.file("again.toml"), exported).unwrap();
     assert_eq!(
-        output(&cluster, cluster.submit(&["-f", "again.toml"])),
+        output(cluster, cluster.submit(&["-f", "again.toml"])),
         words(&archived["output"])
     );
 
     let new = cluster.submit(&["--", "echo", "BEGIN {{print 1}}"]);
-    assert_eq!(output(&cluster, new), ["BEGIN {{print 1}}"]);
-    (cluster, s3, expected)
+    assert_eq!(output(cluster, new), ["BEGIN {{print 1}}"]);
 }
 
 /// Makes a fixture the data directory of `c1`, and returns what the release recorded about it.
 fn unpack(commit: &str, cluster: &Cluster) -> Value {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/{commit}.tar.gz"));
+    // With `-m`, files count as written now, so that no stored result has expired.
     let mut tar = Command::new("tar");
     tar.args(["--no-same-owner", "-xzmf"])
         .arg(archive)
