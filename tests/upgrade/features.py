@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from grid import CheckError, expect, until
@@ -61,7 +62,7 @@ class Version8:
 
 
 class Version9:
-    """Uses results, cost limits, budgets and revisions with the new command line."""
+    """Uses results, cost limits, budgets and revisions, as soon as the grid has them."""
 
     def __init__(self, upgrade: Upgrade) -> None:
         self.upgrade = upgrade
@@ -86,12 +87,15 @@ class Version9:
             else:
                 raise CheckError(f"`millgrid {' '.join(command)}` was accepted too early: {answer}")
 
-    def start(self) -> None:
-        """Runs the commands. Jobs that old workers would get wrong must wait for new ones."""
-        stored, limited, *_ = (self.grid.run(*command, programs=self.upgrade.new) for command in self.commands)
+    def start(self, programs: Path) -> None:
+        """Runs the commands with the command line in this directory."""
+        stored, limited, *_ = (self.grid.run(*command, programs=programs) for command in self.commands)
         self.stored = int(stored)
         self.upgrade.outputs.update({self.stored: [], int(limited): []})
         self.upgrade.check(int(limited))
+
+    def check_waiting(self) -> None:
+        """Checks that the jobs which workers before version 9 would get wrong wait for new ones."""
         for job in (self.stored, self.revised):
             expect(f"job {job} among old workers", self.grid.json("show", str(job))["state"], "queued")
 

@@ -72,7 +72,9 @@ class Upgrade:
         self.fill()
         rules = self.rules()
         version_8 = Version8(self) if rules >= 8 else None
-        version_9 = Version9(self) if rules < 9 else None
+        version_9 = Version9(self)
+        if rules >= 9:
+            version_9.start(grid.programs)
         grid.run("queue", "create", "later")
         grid.run("queue", "pause", "later")
         later = millgrid.remote(queue="later", constraints=[ON_PLAIN])(triple)
@@ -83,7 +85,7 @@ class Upgrade:
 
         leader = until("there is a leader", grid.leader)
         for name in sorted(COORDINATORS, key=lambda name: name == leader):
-            if version_9:
+            if rules < 9:
                 version_9.check_refused()
             step(f"upgrading {name}")
             grid.stop(name)
@@ -95,8 +97,9 @@ class Upgrade:
         self.release(self.held_for_old_workers)
         self.check_new_job()
         piped = self.pipe_input()
-        if version_9:
-            version_9.start()
+        if rules < 9:
+            version_9.start(self.new)
+            version_9.check_waiting()
 
         for name in grid.workers:
             step(f"upgrading the worker {name}")
@@ -127,8 +130,7 @@ class Upgrade:
 
         if version_8:
             version_8.check_schedule()
-        if version_9:
-            version_9.check()
+        version_9.check()
         self.check_all()
 
     def check_all(self) -> None:
