@@ -17,7 +17,7 @@ jobs:
     uses: ./.github/workflows/run.yml
     with:
       commands: cargo xtask test
-  demo: # the only build without the default features
+  first-contact: # the `dev` profile, and the only build without the default features
     uses: ./.github/workflows/run.yml
     with:
-      commands: cargo xtask demo
+      commands: cargo xtask demo && cargo test --locked

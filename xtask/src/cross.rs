@@ -29,7 +29,7 @@ pub enum Target {
 pub struct WithTarget<T: clap::Args> {
     #[command(flatten)]
     pub options: T,
-    /// Build as a release does, for any Linux with glibc 2.28 or newer [default: for this system]
+    /// Build portable programs, for any Linux with glibc 2.28 or newer [default: for this system]
     #[arg(long)]
     pub target: Option<Target>,
 }

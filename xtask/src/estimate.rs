@@ -15,7 +15,7 @@ pub struct Estimate {
 
 /// `cargo xtask demo`.
 pub const DEMO: Estimate = Estimate {
-    largest_dependency: "aws_sdk_ssm",
+    largest_dependency: "aws_sdk_s3",
     dependencies: 6,
     members: 4,
     run: 1,

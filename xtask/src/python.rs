@@ -9,9 +9,9 @@ use std::{
     process::{Command, ExitCode},
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow};
 
-pub use self::uv::Uv;
+pub use self::uv::{NoPyPi, Uv};
 use crate::{
     lock::Lock,
     process::{self, Interrupt},
@@ -128,9 +128,10 @@ pub fn newest_interpreter(interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
     }
 
     interrupt.check()?;
-    bail!(
+    let error = anyhow!(
         "no Python from 3.10 on can make an environment; install python3 with venv and pip{failures}"
     );
+    Err(error.context(NoPyPi))
 }
 
 /// The real path of one of [`INTERPRETERS`]. Fails if it is not on the PATH, or can't create environments.

@@ -1,9 +1,12 @@
 //! The pinned uv, which resolves, builds and installs all other Python packages.
 
 use std::{
+    fmt,
     path::{Path, PathBuf},
     process::Command,
 };
+
+use anyhow::Context;
 
 use super::{Environment, newest_interpreter};
 use crate::{
@@ -24,6 +27,16 @@ pub struct Uv {
     root: PathBuf,
 }
 
+/// The context of an error that shows that this machine lacks Python or PyPI. A test step is skipped for it.
+#[derive(Debug)]
+pub struct NoPyPi;
+
+impl fmt::Display for NoPyPi {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("it needs Python and PyPI")
+    }
+}
+
 impl Uv {
     /// Installs uv with pip, unless it is there.
     pub fn install(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<Self> {
@@ -33,7 +46,9 @@ impl Uv {
         let directory = tools::cached(workspace.cache("uv"), &recipe, |directory| {
             let mut pip = Environment::open(directory, interrupt)?.command(["-m", "pip"]);
             pip.args(["install", "--quiet", "--disable-pip-version-check", UV]);
-            process::output(&mut pip, interrupt).map(drop)
+            process::output(&mut pip, interrupt)
+                .map(drop)
+                .context(NoPyPi)
         })?;
 
         Ok(Self {

@@ -10,7 +10,7 @@ use super::{
     seconds,
     steps::{Lane, TestStep},
 };
-use crate::{process::Interrupt, tools, workspace::Workspace};
+use crate::{process::Interrupt, python::NoPyPi, tools, workspace::Workspace};
 
 /// The nice value of the background lane.
 const LOWEST_PRIORITY: i32 = 19;
@@ -144,6 +144,7 @@ fn run_step(step: &TestStep, context: &StepContext) -> Tally {
             Tally::FAILED
         }
         Ok(tally) => tally,
+        Err(error) if error.is::<NoPyPi>() => context.skip(error),
         Err(error) => {
             context.say(format!("error: {error:#}"));
             Tally::FAILED

@@ -108,7 +108,7 @@ pub const STEPS: &[TestStep] = &[
         .with_programs(GRID)
         .needs(ui::PACKAGES),
     tests("python", Lane::Foreground, python::run)
-        .with_programs(RELEASE)
+        .with_programs(GRID)
         .needs(&[("git", "git")]),
     tests("batch", Lane::Foreground, batch::run).with_programs(GRID),
     tests("infrastructure", Lane::Foreground, infrastructure::run)
@@ -149,7 +149,7 @@ pub const SOAK: &[TestStep] = &[
             ("mpicc", "libopenmpi-dev"),
         ]),
     tests("python", Lane::Foreground, python::soak)
-        .with_programs(GRID)
+        .with_programs(RELEASE)
         .needs(&[("git", "git")]),
     tests("batch", Lane::Foreground, batch::soak).with_programs(GRID),
     tests("infrastructure", Lane::Foreground, infrastructure::soak)
