@@ -17,18 +17,22 @@ pub struct Estimate {
 pub const DEMO: Estimate = Estimate {
     largest_dependency: "aws_sdk_s3",
     dependencies: 6,
-    members: 4,
+    members: 3,
     run: 1,
 };
 /// `cargo xtask test`.
 pub const TEST: Estimate = Estimate {
     largest_dependency: "aws_sdk_ec2",
-    dependencies: 14,
-    members: 8,
-    run: 27,
+    dependencies: 18,
+    members: 20,
+    run: 44,
 };
 /// `cargo xtask test --quick`.
-pub const QUICK: Estimate = Estimate { run: 3, ..TEST };
+pub const QUICK: Estimate = Estimate {
+    members: 14,
+    run: 2,
+    ..TEST
+};
 
 impl Estimate {
     /// A sentence for this machine and the state of its target directory.
