@@ -22,6 +22,8 @@
 //! - **9**: one kind of reservation, stops that can be tightened, schedules that outlast a passing refusal, and a memory limit.
 //!   Revisions of jobs, the grid's place for results, budgets, cost limits, job definitions and sequential arrays.
 //!   Outboxes for accounting and webhooks.
+//! - **10**: results that name their attempt, one admission for all runnable work, outboxes that keep every end, reservations
+//!   under shared limits, an allowance for children beyond a budget, and ways past an entry that panics.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
@@ -30,7 +32,7 @@ use crate::{Outcome, Rejection, State, apply::Transition, limits};
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
-pub const NEWEST_RULES: u32 = 9;
+pub const NEWEST_RULES: u32 = 10;
 const _: () = assert!(
     proto::skew::NEWEST_FIELD_RULES <= NEWEST_RULES,
     "a field of spec.proto needs newer rules"
@@ -130,6 +132,20 @@ pub enum Feature {
     BatchJobs,
     /// Accounting and webhooks have outboxes, and ends may leave an outbox in any order.
     Destinations,
+    /// A result belongs to one attempt, and neither a retry nor a cancel destroys it.
+    AttemptResults,
+    /// Retries and changes of a job pass the admission of a submit.
+    OneAdmission,
+    /// Every end of a job enters the outboxes, and stays there through a retry or a removal.
+    EveryEnd,
+    /// One owner's jobs don't move another owner's failed or skipped jobs to the history.
+    FairRetention,
+    /// Capacity under a shared limit is held by ordinary reservations.
+    SharedLimitReservations,
+    /// The children of running tasks exceed a budget only by an allowance, and only machines that exist are charged.
+    BoundedOverruns,
+    /// A job may ask for the exit code of its main process, even if it was stopped or lost a child for lack of memory.
+    OwnExitCodes,
 }
 
 impl Feature {
@@ -177,6 +193,13 @@ impl Feature {
             | Self::BatchJobs
             | Self::Destinations
             | Self::ResultsLabel => 9,
+            Self::AttemptResults
+            | Self::OneAdmission
+            | Self::EveryEnd
+            | Self::FairRetention
+            | Self::SharedLimitReservations
+            | Self::BoundedOverruns
+            | Self::OwnExitCodes => 10,
         }
     }
 }
