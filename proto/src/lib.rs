@@ -43,6 +43,7 @@ pub mod sizes;
 pub mod skew;
 pub mod task_id;
 pub mod template;
+mod transience;
 pub mod web;
 pub mod wire;
 
@@ -65,6 +66,7 @@ pub mod internal {
 
 pub use error_reason::ErrorReason;
 pub use prost_types::{Duration, Timestamp};
+pub use transience::Transience;
 
 /// An encoded `FileDescriptorSet` of everything above.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

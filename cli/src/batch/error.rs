@@ -1,7 +1,10 @@
 //! The errors of API calls, and their names in AWS's protocols.
 
 use hyper::StatusCode;
+use proto::{ErrorReason, Transience};
 use tonic::Code;
+
+use super::misconfiguration;
 
 pub type ApiResult<T> = Result<T, ApiError>;
 
@@ -66,25 +69,42 @@ impl ApiError {
 
 impl From<client::Error> for ApiError {
     fn from(error: client::Error) -> Self {
-        let can_wait =
-            matches!(&error, client::Error::Refused(answer) if answer.retry_after.is_some());
-        let kind = match error.code() {
-            Code::Unavailable
-            | Code::DeadlineExceeded
-            | Code::Aborted
-            | Code::Internal
-            | Code::Unknown => {
-                return Self::new(
-                    ErrorKind::Unavailable,
-                    format!("{error}; check the grid with `millgrid doctor`"),
-                );
-            }
-            Code::ResourceExhausted if can_wait => ErrorKind::Throttled,
-            Code::NotFound => ErrorKind::NotFound,
-            _ => ErrorKind::Invalid,
+        let kind = ErrorKind::of(&error);
+        let problem = if error.has_reason(ErrorReason::Infeasible) {
+            misconfiguration::refusal(&error)
+        } else {
+            error.to_string()
         };
-        let separator = if error.hint().is_empty() { "" } else { "; " };
-        Self::new(kind, format!("{error}{separator}{}", error.hint()))
+        let advice = if kind == ErrorKind::Unavailable {
+            "check the grid with `millgrid doctor`"
+        } else {
+            error.hint()
+        };
+
+        let separator = if advice.is_empty() { "" } else { "; " };
+        Self::new(kind, format!("{problem}{separator}{advice}"))
+    }
+}
+
+impl ErrorKind {
+    /// The reason decides first. The code stands in for one that only a newer release knows.
+    fn of(error: &client::Error) -> Self {
+        let transience = ErrorReason::parse(error.reason()).map(ErrorReason::transience);
+        match (transience, error.code()) {
+            (Some(Transience::Overload), _) | (None, Code::ResourceExhausted) => Self::Throttled,
+            (Some(Transience::Outage), _)
+            | (
+                _,
+                Code::Unavailable
+                | Code::DeadlineExceeded
+                | Code::Aborted
+                | Code::Cancelled
+                | Code::Internal
+                | Code::Unknown,
+            ) => Self::Unavailable,
+            (_, Code::NotFound) => Self::NotFound,
+            _ => Self::Invalid,
+        }
     }
 }
 
@@ -104,5 +124,34 @@ pub fn ensure(holds: bool, field: &str, problem: &str) -> ApiResult<()> {
         Ok(())
     } else {
         Err(invalid(field, problem))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_that_passes_has_a_status_that_sdks_retry() {
+        for (code, reason, expected) in [
+            (Code::ResourceExhausted, "QUEUE_FULL", 429),
+            (Code::ResourceExhausted, "MEMORY_FULL", 429),
+            (Code::ResourceExhausted, "OWNER_SHARE", 429),
+            (Code::ResourceExhausted, "DISK_LOW", 429),
+            (Code::ResourceExhausted, "OF_A_NEWER_RELEASE", 429),
+            (Code::FailedPrecondition, "DIVERGED", 500),
+            (Code::Unavailable, "ACTIVE_UNCONFIRMED", 500),
+            (Code::Unavailable, "LOG_STORE", 500),
+            (Code::FailedPrecondition, "LOG_STORE", 400),
+            (Code::FailedPrecondition, "QUEUE_DRAINING", 400),
+            (Code::ResourceExhausted, "TOO_MANY_QUEUES", 400),
+        ] {
+            let answer = client::Answer {
+                reason: reason.to_owned(),
+                ..client::Answer::from_status(&tonic::Status::new(code, "no"), "")
+            };
+            let error = ApiError::from(client::Error::Refused(Box::new(answer)));
+            assert_eq!(error.code(Service::Batch).0.as_u16(), expected, "{reason}");
+        }
     }
 }
