@@ -2,6 +2,7 @@
 
 mod feasibility;
 mod gangs;
+mod infeasibility;
 mod parent;
 mod place;
 mod preemption;
@@ -12,6 +13,7 @@ mod workers;
 use proto::v1::{self, Capacity, JobState, Reason, TaskState, WaitReason};
 
 use self::feasibility::feasible;
+pub use self::infeasibility::AbsentWorker;
 pub(crate) use self::summary::describe_end;
 use crate::{
     State,

@@ -83,10 +83,23 @@ fn inspect_one(
         )
         .ok()
     };
+    let explanation = waits.then(explain).flatten();
+
+    let is_queued = explanation
+        .as_ref()
+        .is_some_and(|explanation| explanation.state() == TaskState::Queued);
+    let infeasibility = || {
+        let (sessions, _) = leader;
+        let absent = sessions.absent_workers(context.now_ms());
+        let ordinal = index.map(|_| ordinal);
+        let ceilings = &context.settings().pools;
+        state.infeasibility(job_id, ordinal, ceilings, absent.as_deref())
+    };
     Some(Inspection {
         job: Some(job),
         task: Some(task),
-        explanation: waits.then(explain).flatten(),
+        explanation,
+        infeasibility: is_queued.then(infeasibility).flatten(),
     })
 }
 

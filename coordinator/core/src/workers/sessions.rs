@@ -4,6 +4,7 @@
 //! session lives, and not while its end is proposed. A session that is noted as silent is answered only after the
 //! entry that clears the note. So nobody here ever promises time that another leader has already taken back.
 
+mod departures;
 mod machines;
 mod notes;
 
@@ -21,9 +22,9 @@ use proto::{
         coordinator_message::Message as ToWorker, worker_message::Message as FromWorker,
     },
 };
-use scheduler::{Feature, Outcome, Rejection, SessionView, State};
+use scheduler::{AbsentWorker, Feature, Outcome, Rejection, SessionView, State};
 
-use self::{machines::sentence, notes::Notes};
+use self::{departures::Departures, machines::sentence, notes::Notes};
 use crate::{
     auth::certified,
     calls::CallOrigin,
@@ -66,6 +67,7 @@ pub(crate) struct Sessions {
     /// A session came to `heard` since the last plan: there may be something to grant.
     newly_heard: bool,
     caches: Caches,
+    departures: Departures,
 }
 
 #[derive(Debug)]
@@ -231,12 +233,20 @@ impl Sessions {
         let expires_ms = now_ms + settings.failover_expiry_ms;
         let silent_ms = now_ms + settings.silent_after_ms;
 
-        let mut sessions = Self::default();
+        let mut sessions = Self {
+            departures: Departures::of_new_leader(state, now_ms),
+            ..Self::default()
+        };
         for view in state.sessions() {
             let liveness = Liveness::new(expires_ms, silent_ms, Notes::noted(&view, now_ms));
             sessions.liveness.insert(view.id, liveness);
         }
         sessions
+    }
+
+    /// The workers that have left lately and may come back; `None` if some of them are unknown.
+    pub(crate) fn absent_workers(&self, now_ms: u64) -> Option<Vec<AbsentWorker>> {
+        self.departures.expected(now_ms)
     }
 
     /// The slow stagings that workers have reported for a job, each with its session.
@@ -743,6 +753,9 @@ impl Sessions {
 
             liveness.propose_notes(context, &view);
             liveness.check_deadlines(context, &view);
+            if liveness.expiring {
+                self.departures.note(context.state(), *session, now_ms);
+            }
         }
     }
 

@@ -3,13 +3,14 @@
 use coordinator_core::limits::MAX_SEGMENTS_PER_PAGE;
 use proto::internal::{call_request::Request, call_response::Response};
 use proto::v1::{
-    self, JobSpec, NodeOverride, TaskState, UserRole, inspect_jobs_request::Target,
+    self, JobSpec, NodeOverride, TaskState, UserRole, WaitReason, inspect_jobs_request::Target,
     inspect_jobs_response::Inspection,
 };
 
 use crate::{
     grid::Grid,
     harness::Harness,
+    pools,
     sample::{self, user},
 };
 
@@ -56,6 +57,65 @@ fn mounting(mounts: &[(&str, &str)]) -> JobSpec {
         mounts: mounts.iter().map(mount).collect(),
         ..sample::job()
     }
+}
+
+fn with_cpus(cpus: u64) -> JobSpec {
+    let resources = v1::Resources {
+        cpu_milli: cpus * 1_000,
+        ..Default::default()
+    };
+    JobSpec {
+        resources: Some(resources),
+        ..sample::job()
+    }
+}
+
+/// The reason why a job can never start, if there is one.
+fn infeasibility(harness: &mut Harness, job: u64) -> Option<WaitReason> {
+    let answer = harness.call(user("ann", UserRole::Submitter), inspect(&[(job, None)]));
+    let reason = found(answer).remove(0).infeasibility?;
+    Some(reason.reason())
+}
+
+#[test]
+fn a_job_is_not_infeasible_while_its_worker_may_be_restarting() {
+    let mut harness = Harness::leader();
+    let worker = |name| sample::caller(name, v1::Role::Worker);
+    harness.connect(1, worker("large"), sample::current_opening());
+    harness.pass(40_000);
+    harness.connect(2, worker("small"), sample::opening());
+    harness.submit(3, with_cpus(2));
+    harness.submit(4, with_cpus(3));
+    assert_eq!(infeasibility(&mut harness, 1), None);
+    assert_eq!(infeasibility(&mut harness, 2), Some(WaitReason::NoCapacity));
+
+    harness.pass(600_000);
+    assert_eq!(infeasibility(&mut harness, 1), Some(WaitReason::NoCapacity));
+
+    // A new leader doesn't know what the absent workers were like.
+    harness.change_leader();
+    harness.connect(5, worker("small"), sample::opening());
+    assert_eq!(infeasibility(&mut harness, 1), None);
+}
+
+#[test]
+fn a_job_is_not_infeasible_in_an_empty_grid_or_while_a_pool_can_grow() {
+    let mut harness = Harness::leader();
+    harness.submit(2, with_cpus(1));
+    harness.submit(3, with_cpus(2));
+    assert_eq!(infeasibility(&mut harness, 2), None);
+
+    let pool = |max| v1::PoolSettings {
+        max: Some(max),
+        machine: Some(pools::MACHINE),
+        ..Default::default()
+    };
+    pools::set(&mut harness, "cpu", pool(0));
+    assert_eq!(infeasibility(&mut harness, 1), Some(WaitReason::PoolAtMax));
+
+    pools::set(&mut harness, "cpu", pool(1));
+    assert_eq!(infeasibility(&mut harness, 1), None);
+    assert_eq!(infeasibility(&mut harness, 2), Some(WaitReason::NoCapacity));
 }
 
 #[test]
