@@ -17,6 +17,8 @@ use crate::{
 
 /// A retry rule names a signal as a shell does: by this number plus the signal's.
 const SIGNAL_EXIT_BASE: i32 = 128;
+/// The code by which a retry rule names an attempt that ran out of memory, unless its command has one of its own.
+const OUT_OF_MEMORY_EXIT: i32 = 137;
 /// The most doublings of a back-off, which keeps the shift within 64 bits.
 const MAX_BACKOFF_DOUBLINGS: u32 = 40;
 
@@ -413,8 +415,11 @@ fn budget_of(rules: &[Rule], fact: &EndedAttempt) -> Budget {
 
 /// Whether a retry rule matches an attempt's own failure. A job without rules retries every such failure.
 fn rules_allow_retry(rules: &[Rule], fact: &EndedAttempt) -> bool {
-    let exit_code = if fact.cause == Cause::Signal {
+    let is_out_of_memory = fact.cause == Cause::OutOfMemory;
+    let exit_code = if fact.cause == Cause::Signal || (is_out_of_memory && fact.signal > 0) {
         fact.signal.saturating_add(SIGNAL_EXIT_BASE)
+    } else if is_out_of_memory && fact.exit_code == 0 {
+        OUT_OF_MEMORY_EXIT
     } else {
         fact.exit_code
     };

@@ -29,7 +29,7 @@ impl State {
 
         admit_constraints(&job.constraints)?;
         self.admit_licenses(&job.licenses)?;
-        admit_job_settings(job, self.most_retries())
+        admit_job_settings(self, job)
     }
 
     fn admit_licenses(&self, needed: &BTreeMap<String, u32>) -> Result<(), Rejection> {

@@ -233,8 +233,8 @@ impl From<&Rule> for v1::RetryRule {
 }
 
 /// Refuses settings that are out of bounds or contradict each other.
-pub(crate) fn admit_job_settings(job: &JobSubmission, most_retries: u32) -> Result<(), Rejection> {
-    admit_retries(job, most_retries)?;
+pub(crate) fn admit_job_settings(state: &State, job: &JobSubmission) -> Result<(), Rejection> {
+    admit_retries(state, job)?;
     admit_requeues(job)?;
     let limits = [
         ("time_limit", job.time_limit_ms),
@@ -321,11 +321,11 @@ pub(crate) fn admit_time_limit(field: &'static str, limit_ms: u64) -> Result<(),
     ))
 }
 
-fn admit_retries(job: &JobSubmission, most: u32) -> Result<(), Rejection> {
+fn admit_retries(state: &State, job: &JobSubmission) -> Result<(), Rejection> {
     Rejection::at_most(
         "retry.retries",
         job.retries,
-        most,
+        state.most_retries(),
         "{} retries are asked for",
     )?;
     let (low, high) = backoff_of(job);
@@ -342,7 +342,7 @@ fn admit_retries(job: &JobSubmission, most: u32) -> Result<(), Rejection> {
     )?;
     job.retry_rules
         .iter()
-        .try_for_each(|rule| admit_rule(rule, job))
+        .try_for_each(|rule| admit_rule(state, rule, job))
 }
 
 fn admit_requeues(job: &JobSubmission) -> Result<(), Rejection> {
@@ -362,7 +362,7 @@ fn admit_requeues(job: &JobSubmission) -> Result<(), Rejection> {
     Ok(())
 }
 
-fn admit_rule(rule: &v1::RetryRule, job: &JobSubmission) -> Result<(), Rejection> {
+fn admit_rule(state: &State, rule: &v1::RetryRule, job: &JobSubmission) -> Result<(), Rejection> {
     let invalid = |message: String| Err(Rejection::invalid("retry.rules", message));
     let cause = rule.cause();
     let own = [
@@ -380,7 +380,9 @@ fn admit_rule(rule: &v1::RetryRule, job: &JobSubmission) -> Result<(), Rejection
         return Err(Rejection::invalid("retry.rules", message)
             .hint("name exit_code, signal, out_of_memory or time_limit; what the grid lost is tried again anyway"));
     }
-    if !rule.exit_codes.is_empty() && !matches!(cause, Cause::ExitCode | Cause::Signal) {
+    let takes_codes = matches!(cause, Cause::ExitCode | Cause::Signal)
+        || (cause == Cause::OutOfMemory && state.has(Feature::OwnExitCodes));
+    if !rule.exit_codes.is_empty() && !takes_codes {
         return invalid("exit codes belong to the causes exit_code and signal".to_owned());
     }
     if rule.exit_codes.len() > limits::EXIT_CODES

@@ -325,8 +325,14 @@ fn constraints(line: &Line<'_>, kind: &str) -> Vec<Constraint> {
         .collect()
 }
 
-/// `exit_code:75/76`, `time_limit`, `out_of_memory:1500:4096`.
+/// `exit_code:75/76`, `time_limit`, `out_of_memory:1500:4096`, `out_of_memory_code:75/137`.
 fn rule(text: &str) -> RetryRule {
+    if let Some(codes) = text.strip_prefix("out_of_memory_code:") {
+        return RetryRule {
+            cause: Cause::OutOfMemory as i32,
+            ..rule(&format!("exit_code:{codes}"))
+        };
+    }
     let mut parts = text.split(':');
     let cause =
         Cause::from_str_name(&format!("CAUSE_{}", parts.next().unwrap().to_uppercase())).unwrap();
