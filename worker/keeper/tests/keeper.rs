@@ -323,6 +323,25 @@ fn a_process_that_takes_more_memory_than_it_asked_for_is_out_of_memory() {
 }
 
 #[test]
+fn a_task_with_its_own_exit_code_loses_only_its_largest_process() {
+    let mut keeper = Keeper::start();
+    let grow = "x=$(head -c 67108864 /dev/zero | tr '\\0' x); sleep 100; :";
+    let cases = [
+        (format!("({grow}); exit 0"), End::ExitCode, 0),
+        (format!("({grow}); exit 3"), End::OutOfMemory, 3),
+        (grow.to_owned(), End::OutOfMemory, libc::SIGKILL),
+    ];
+    for (job, (script, end, code)) in (1..).zip(cases) {
+        let spawn = Spawn {
+            memory_mib: 16,
+            own_exit_code: true,
+            ..spawn(&keeper, job, &["sh", "-c", &script])
+        };
+        check_spawn(&mut keeper, spawn, end, code);
+    }
+}
+
+#[test]
 fn processes_that_share_memory_and_come_and_go_are_not_out_of_memory() {
     let mut keeper = Keeper::start();
     let script = "x=$(head -c 33554432 /dev/zero | tr '\\0' x); while :; do for i in 1 2 3 4 5 6 7 8 9; do : & done; wait; done";

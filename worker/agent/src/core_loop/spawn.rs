@@ -194,6 +194,7 @@ fn basic_order(
         time_limit_ms
     };
 
+    let spec = task.job.spec.as_ref();
     Spawn {
         key: Some(keeper::key(task.key)),
         argv: launch.argv,
@@ -208,7 +209,8 @@ fn basic_order(
         cpu_milli: launch.resources.cpu_milli,
         memo: record.memo.encode_to_vec().into(),
         isolation,
-        takes_input: task.job.spec.as_ref().is_some_and(|spec| spec.takes_input),
+        takes_input: spec.is_some_and(|spec| spec.takes_input),
+        own_exit_code: spec.is_some_and(|spec| spec.own_exit_code),
         ..Spawn::default()
     }
 }

@@ -212,6 +212,7 @@ fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<PreparedTask, StartError
         confinement,
         disk: spawn.disk.take().map(Arc::new),
         verdict: None,
+        was_out_of_memory: false,
         input,
         written,
         tag,

@@ -50,6 +50,8 @@ pub(crate) struct EndedTask {
     used: Reaped,
     failure: Option<StartError>,
     account: Account,
+    /// Whether an exit with 0 is a success even after a kill for lack of memory.
+    own_exit_code: bool,
     verdict: Option<String>,
     lost: Option<LostOutput>,
     input_read: Option<u64>,
@@ -89,7 +91,8 @@ impl EndingTask {
         if !has_returned && let Some(slot) = &slot {
             slot.kill();
         }
-        let account = slot.as_deref().map(Slot::account).unwrap_or_default();
+        let mut account = slot.as_deref().map(Slot::account).unwrap_or_default();
+        account.out_of_memory |= running.was_out_of_memory;
 
         if let Some(sandbox) = sandbox {
             used.include(sandbox.take_usage());
@@ -103,6 +106,7 @@ impl EndingTask {
             used,
             failure,
             account,
+            own_exit_code: running.spawn.own_exit_code,
             verdict: running.verdict,
             lost,
             input_read,
@@ -113,7 +117,8 @@ impl EndingTask {
 impl EndedTask {
     /// The exit of a task whose program has run.
     fn into_exit(self) -> Exit {
-        let end = if self.account.out_of_memory {
+        let has_survived = self.own_exit_code && self.used.signal == 0 && self.used.exit_code == 0;
+        let end = if self.account.out_of_memory && !has_survived {
             End::OutOfMemory
         } else if self.used.signal == 0 {
             End::ExitCode
@@ -130,6 +135,8 @@ impl EndedTask {
             format!(
                 "it reached its limit of {limit} processes and threads, the worker's `task_processes`"
             )
+        } else if self.account.out_of_memory && has_survived {
+            "one of its processes was killed for lack of memory".to_owned()
         } else {
             String::new()
         };
@@ -217,6 +224,19 @@ impl ProcessTable {
         // The process exits when its stream is closed, and that ends the task.
         self.servers.let_go(pid);
         None
+    }
+
+    /// Kills some processes of a task that exceeded its memory limit, if `main` is still its process. The task goes on.
+    pub fn kill_for_memory(&mut self, main: i32, key: Key, victims: &[i32], used_kib: u64) {
+        let Some(running) = self.process_of_task(main, key) else {
+            return;
+        };
+
+        running.was_out_of_memory = true;
+        running.reaped.max_memory_kib = running.reaped.max_memory_kib.max(used_kib);
+        for pid in victims {
+            process::signal(*pid, libc::SIGKILL);
+        }
     }
 
     /// Whether a task got SIGTERM and is still in its grace period.

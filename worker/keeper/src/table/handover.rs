@@ -106,6 +106,7 @@ impl ProcessTable {
             confinement,
             disk,
             verdict,
+            was_out_of_memory,
             input,
             written,
             tag,
@@ -131,6 +132,7 @@ impl ProcessTable {
             max_memory_kib,
             tag: tag.map(|tag| tag.0),
             verdict: verdict.clone(),
+            was_out_of_memory: *was_out_of_memory,
             stdout,
             stderr,
             input: input.as_ref().and_then(|input| input.save(passed)),
@@ -241,6 +243,7 @@ impl ProcessTable {
             },
             disk: task.disk.map(Arc::new),
             verdict: task.verdict,
+            was_out_of_memory: task.was_out_of_memory,
             input: task
                 .input
                 .map(|saved| Input::restore(Arc::clone(&shared.writable_inputs), saved, files))

@@ -1,6 +1,7 @@
 //! Memory limits where the machine has no cgroup for them: a thread that looks a few times a second.
 //!
-//! The thread also ends a task in which a cgroup has killed one process, since version 1 kills no more than that.
+//! The thread also ends a task in which a cgroup has killed one process, since version 1 kills no more than that. A task
+//! with `own_exit_code` loses only its largest processes, either way.
 
 use std::{collections::HashMap, fs, io, os::unix::fs::MetadataExt, thread, time::Duration};
 
@@ -18,6 +19,12 @@ use crate::{
 
 /// The interval between two checks. A task can exceed its limit by what it allocates in that time.
 const INTERVAL: Duration = Duration::from_millis(200);
+
+/// One process's share of its task's memory.
+struct ProcessSize {
+    pid: i32,
+    kib: u64,
+}
 
 /// Looks at the memory of the tasks that asked for a limit, all their processes together; sleeps while there is none.
 pub(crate) fn run(shared: &Shared) -> ! {
@@ -39,11 +46,8 @@ pub(crate) fn run(shared: &Shared) -> ! {
             .into_iter()
             .partition(|task| task.confinement.slot.is_some());
         for task in limited {
-            if task
-                .confinement
-                .slot
-                .is_some_and(|slot| slot.is_out_of_memory())
-            {
+            let slot = task.confinement.slot;
+            if !task.own_exit_code && slot.is_some_and(|slot| slot.is_out_of_memory()) {
                 shared.lock().out_of_memory(task.main, task.key, 0, now());
             }
         }
@@ -52,22 +56,42 @@ pub(crate) fn run(shared: &Shared) -> ! {
         } else {
             members(&watched)
         };
-        for (
-            Watched {
-                main,
-                key,
-                limit_mib,
-                ..
-            },
-            members,
-        ) in watched.into_iter().zip(members)
-        {
-            if let Some(used_kib) = use_above(&members, limit_mib.saturating_mul(1024)) {
-                shared.lock().out_of_memory(main, key, used_kib, now());
-            }
+        for (task, members) in watched.iter().zip(members) {
+            enforce_limit(shared, task, &members);
         }
         thread::sleep(INTERVAL);
     }
+}
+
+/// Kills a task without a cgroup, or only its largest processes, if it is above its limit.
+fn enforce_limit(shared: &Shared, task: &Watched, members: &[(i32, Stat)]) {
+    let limit_kib = task.limit_mib.saturating_mul(1024);
+    let Some(sizes) = sizes_above(members, limit_kib) else {
+        return;
+    };
+    let used_kib: u64 = sizes.iter().map(|size| size.kib).sum();
+    let victims = largest(sizes, used_kib - limit_kib);
+
+    let mut table = shared.lock();
+    if task.own_exit_code && !victims.contains(&task.main) {
+        table.kill_for_memory(task.main, task.key, &victims, used_kib);
+    } else {
+        table.out_of_memory(task.main, task.key, used_kib, now());
+    }
+}
+
+/// The fewest processes that have `excess_kib` together.
+fn largest(mut sizes: Vec<ProcessSize>, mut excess_kib: u64) -> Vec<i32> {
+    sizes.sort_unstable_by_key(|size| size.kib);
+
+    let mut victims = Vec::new();
+    while excess_kib > 0
+        && let Some(size) = sizes.pop()
+    {
+        victims.push(size.pid);
+        excess_kib = excess_kib.saturating_sub(size.kib);
+    }
+    victims
 }
 
 /// The current usage of all running tasks.
@@ -92,24 +116,29 @@ pub(crate) fn readings(shared: &Shared) -> Readings {
     }
 }
 
-/// The memory that these processes use together, if it is more than the limit.
-fn use_above(members: &[(i32, Stat)], limit_kib: u64) -> Option<u64> {
+/// The memory of each of these processes, if together they use more than the limit.
+fn sizes_above(members: &[(i32, Stat)], limit_kib: u64) -> Option<Vec<ProcessSize>> {
+    let is_above =
+        |sizes: &[ProcessSize]| sizes.iter().map(|size| size.kib).sum::<u64>() > limit_kib;
+
     // Resident pages are cheap to read, but count shared ones several times.
-    let mut sizes: Vec<u64> = members
-        .iter()
-        .map(|(_, stat)| stat.resident_kib())
-        .collect();
+    let resident = |(pid, stat): &(i32, Stat)| ProcessSize {
+        pid: *pid,
+        kib: stat.resident_kib(),
+    };
+    let mut sizes: Vec<ProcessSize> = members.iter().map(resident).collect();
+
     // A process that exits between two readings passes its share on to those that are read after it. The second round
     // finds it gone, so each process's smallest reading counts no page twice.
     for _ in 0..2 {
-        if sizes.iter().sum::<u64>() <= limit_kib {
+        if !is_above(&sizes) {
             return None;
         }
-        for (size_kib, (pid, stat)) in sizes.iter_mut().zip(members) {
-            *size_kib = share_kib(*pid, stat.parent).min(*size_kib);
+        for (size, (pid, stat)) in sizes.iter_mut().zip(members) {
+            size.kib = share_kib(*pid, stat.parent).min(size.kib);
         }
     }
-    Some(sizes.iter().sum()).filter(|used_kib| *used_kib > limit_kib)
+    is_above(&sizes).then_some(sizes)
 }
 
 /// A process's present share of its task's memory; 0 if it has ended.
