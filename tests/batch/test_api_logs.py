@@ -47,6 +47,32 @@ def test_a_running_job_is_followed_and_its_outputs_are_merged_by_time(api):
         assert read_all(api, stream, forward, startTime=time, endTime=time + 1) == ["two"]
 
 
+def test_a_follower_gets_no_event_twice_and_events_never_change(api):
+    script = "for i in $(seq 25); do echo out $i; echo error $i >&2; sleep 0.1; done"
+    job_id = api.submit(script)
+    name = until(lambda: api.describe(job_id)["container"].get("logStreamName"))
+    request = {"logGroupName": "/aws/batch/job", "logStreamNames": [name]}
+    seen = {}
+    followed = []
+
+    def poll():
+        has_ended = "stoppedAt" in api.describe(job_id)
+        for event in api.logs.filter_log_events(**request)["events"]:
+            assert seen.setdefault(event["eventId"], event) == event
+        # `aws logs tail --follow` asks from the newest time that it knows, and skips the IDs seen at that time.
+        newest = max((event["timestamp"] for event in followed), default=0)
+        known = {(event["timestamp"], event["eventId"]) for event in followed}
+        events = api.logs.filter_log_events(**request, startTime=newest)["events"]
+        followed.extend([event for event in events if (event["timestamp"], event["eventId"]) not in known])
+        return has_ended
+
+    until(poll)
+    assert len(seen) == 50
+    assert len({event["message"] for event in followed}) == len(followed) > 0
+    job = api.describe(job_id)
+    assert all(job["startedAt"] <= event["timestamp"] <= job["stoppedAt"] for event in seen.values())
+
+
 def test_streams_are_listed_and_filtered(api):
     arn = api.register("filtered", logConfiguration={"logDriver": "awslogs", "options": {"awslogs-group": "own"}})
     script = "echo ERROR disk $AWS_BATCH_JOB_ARRAY_INDEX; echo WARN disk full"

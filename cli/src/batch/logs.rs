@@ -198,6 +198,9 @@ impl FilterLogEvents {
         } else {
             Stream::all_named(call, group, names).await?
         };
+        // A follower goes on from the newest time that it has seen. Such a stream's first events are later than those that
+        // other streams still get in this second, which the follower would then miss.
+        streams.retain(|stream| !stream.has_just_begun());
         streams.sort_by_key(|stream| stream.key);
         streams.dedup_by_key(|stream| stream.key);
         Ok(streams)

@@ -1,7 +1,8 @@
 //! The times at which a log's lines were written: a sparse index beside each stream, for reads that begin at a time.
 //!
 //! As text, the index has a line `MILLISECONDS OFFSET` for each mark. Any subset of the marks is valid too: a missing mark
-//! makes a read begin earlier, never later.
+//! makes a read begin earlier, never later. A last line `MILLISECONDS ` without an offset dates all that follows the
+//! last mark.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +28,23 @@ pub fn parse(text: &[u8]) -> Vec<Mark> {
     text.split_inclusive(|byte| *byte == b'\n')
         .filter_map(mark)
         .collect()
+}
+
+/// Reads the text form of a stream's index, and adds a mark for the stream's end. `last_write` is the stream's time of
+/// modification and its length, which must have been read before `text`.
+pub fn parse_to_end(text: &[u8], last_write: Mark) -> Vec<Mark> {
+    let (modified_ms, length) = last_write;
+    let mut marks = parse(text);
+    if marks.last().is_none_or(|(_, offset)| *offset < length) {
+        marks.push((open_time(text).unwrap_or(modified_ms), length));
+    }
+    marks
+}
+
+/// The time in a last line that has no offset yet.
+fn open_time(text: &[u8]) -> Option<u64> {
+    let line = text.rsplit(|byte| *byte == b'\n').next()?;
+    str::from_utf8(line).ok()?.strip_suffix(' ')?.parse().ok()
 }
 
 /// Writes the text form.
@@ -86,6 +104,17 @@ mod tests {
             0,
             "a clock that was set back hides nothing"
         );
+    }
+
+    #[test]
+    fn the_end_has_the_time_of_the_open_mark_or_else_of_the_last_write() {
+        let check = |text: &str, expected: &[Mark]| {
+            assert_eq!(parse_to_end(text.as_bytes(), (7_100, 9)), expected);
+        };
+        check("", &[(7_100, 9)]);
+        check("5999 4\n", &[(5_999, 4), (7_100, 9)]);
+        check("5999 4\n7999 ", &[(5_999, 4), (7_999, 9)]);
+        check("7999 12\n8999 ", &[(7_999, 12)]);
     }
 
     #[test]

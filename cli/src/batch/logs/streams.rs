@@ -17,6 +17,7 @@ const DEFAULT_GROUP: &str = "/aws/batch/job";
 const SEARCHED_JOBS: usize = 1_000;
 /// The most log streams that one prefix may select.
 const MAX_STREAMS: usize = 100_000;
+const SECOND_MS: u64 = 1_000;
 
 /// The log of one attempt.
 pub struct Stream {
@@ -26,6 +27,8 @@ pub struct Stream {
     pub first_ms: u64,
     /// The attempt's last millisecond so far.
     pub last_ms: u64,
+    /// Until the attempt's start is reported, `first_ms` may change, and so the stream shows no events.
+    pub has_first_time: bool,
     pub has_ended: bool,
 }
 
@@ -107,6 +110,24 @@ impl Stream {
         self.name.rsplit('/').next().unwrap_or_default()
     }
 
+    /// The time of an event whose line has this mark in the log's time index. It is the start of the mark's second, so that
+    /// it doesn't lie in the future, but never outside the attempt.
+    pub fn event_ms(&self, mark_ms: Option<u64>) -> u64 {
+        let second_ms = mark_ms.map_or(0, |mark_ms| mark_ms - mark_ms % SECOND_MS);
+        // The end of a running attempt is this machine's time, which may be behind the worker's.
+        let latest_ms = if self.has_ended {
+            self.last_ms
+        } else {
+            i64::MAX.unsigned_abs()
+        };
+        second_ms.min(latest_ms).max(self.first_ms)
+    }
+
+    /// Whether the attempt runs, and began in the present second.
+    pub fn has_just_begun(&self) -> bool {
+        !self.has_ended && self.first_ms / SECOND_MS == self.last_ms / SECOND_MS
+    }
+
     async fn of_job(
         call: &Call,
         job: &BatchJob,
@@ -146,6 +167,7 @@ impl Stream {
                 key: [job.id.job, job.task.index, attempt.number.into()],
                 first_ms,
                 last_ms: end_ms.saturating_sub(1).max(first_ms),
+                has_first_time: attempt.start_time.or(attempt.end_time).is_some(),
                 has_ended: attempt.end_time.is_some(),
             }
         };

@@ -11,8 +11,6 @@ use crate::batch::{Call, error::ApiResult};
 pub const END: u64 = i64::MAX as u64;
 /// A line that is longer than a window becomes several events.
 const WINDOW_BYTES: usize = 256 << 10;
-/// A shorter attempt's times are not stored. They aren't used before that either, so that its events don't change.
-const TIMED_MS: u64 = 1_000;
 
 #[derive(Clone)]
 pub struct Line {
@@ -40,16 +38,11 @@ impl Window {
         offset: u64,
         since_ms: u64,
     ) -> ApiResult<Self> {
-        let request = request(stream, output, offset as i64);
-        Self::read(
-            call,
-            ReadLogsRequest {
-                since_ms: if request.times { since_ms } else { 0 },
-                ..request
-            },
-            END,
-        )
-        .await
+        let request = ReadLogsRequest {
+            since_ms,
+            ..request(stream, output, offset as i64)
+        };
+        Self::read(call, stream, request, END).await
     }
 
     pub async fn before(
@@ -63,12 +56,21 @@ impl Window {
         } else {
             (offset as i64 - WINDOW_BYTES as i64).max(0)
         };
-        Self::read(call, request(stream, output, start), offset).await
+        Self::read(call, stream, request(stream, output, start), offset).await
     }
 
     /// Reads until the window is full or has reached the offset `end`.
-    async fn read(call: &Call, request: ReadLogsRequest, end: u64) -> ApiResult<Self> {
+    async fn read(
+        call: &Call,
+        stream: &Stream,
+        request: ReadLogsRequest,
+        end: u64,
+    ) -> ApiResult<Self> {
         let mut window = Self::default();
+        if !stream.has_first_time {
+            return Ok(window);
+        }
+
         let mut logs = call.grid.jobs().logs(request);
         while !window.is_full() && window.end() < end {
             let Some(piece) = logs.next().await? else {
@@ -121,7 +123,7 @@ impl Window {
         self.start += length as u64;
     }
 
-    /// Each line has the first time by which it is known to have been written.
+    /// Each line is dated by the first mark at or after its end.
     pub fn lines(&self, stream: &Stream, output: LogStream) -> impl Iterator<Item = Line> {
         let mut offset = self.start;
         self.data
@@ -129,17 +131,13 @@ impl Window {
             .map(move |line| {
                 let bytes = offset..offset + line.len() as u64;
                 offset = bytes.end;
-                let time_ms = self
-                    .times
-                    .range(offset..)
-                    .next()
-                    .map_or(stream.last_ms, |(_, time_ms)| *time_ms);
+                let mark = self.times.range(offset..).next();
                 let text =
                     String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(line)).into_owned();
                 Line {
                     output,
                     bytes,
-                    time_ms: time_ms.clamp(stream.first_ms, stream.last_ms),
+                    time_ms: stream.event_ms(mark.map(|(_, mark_ms)| *mark_ms)),
                     text,
                 }
             })
@@ -156,7 +154,7 @@ fn request(stream: &Stream, output: LogStream, offset: i64) -> ReadLogsRequest {
         stdout_offset: offset,
         stderr_offset: offset,
         copies: true,
-        times: !stream.has_ended || stream.last_ms - stream.first_ms >= TIMED_MS,
+        times: true,
         ..ReadLogsRequest::default()
     }
 }

@@ -236,24 +236,28 @@ impl Spools {
     }
 }
 
-/// The time index of a spool: the keeper's marks, and one for its last write. What can't be read is left out.
+/// The time index of a spool: the keeper's marks, and one for its end. What can't be read is left out.
 pub fn time_index(spool: &Path) -> Vec<Mark> {
-    let mut marks =
-        times::parse(&files::read(&spool.with_added_extension("times")).unwrap_or_default());
-    let last = || {
-        let facts = files::open(spool).ok()?.metadata().ok()?;
-        Some((
-            facts
-                .modified()
-                .ok()?
-                .duration_since(UNIX_EPOCH)
-                .ok()?
-                .as_millis() as u64,
-            facts.len(),
-        ))
-    };
-    marks.extend(last());
-    marks
+    // The keeper dates bytes before it writes them, so the index that is read next covers this length.
+    let last_write = last_write(spool);
+    let text = files::read(&spool.with_added_extension("times")).unwrap_or_default();
+
+    match last_write {
+        Some(last_write) => times::parse_to_end(&text, last_write),
+        None => times::parse(&text),
+    }
+}
+
+/// Whether the keeper has written a time index for a spool.
+pub fn has_time_index(spool: &Path) -> bool {
+    files::length(&spool.with_added_extension("times")).is_some()
+}
+
+/// The time of a spool's last write, and its length.
+fn last_write(spool: &Path) -> Option<Mark> {
+    let facts = files::open(spool).ok()?.metadata().ok()?;
+    let modified = facts.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    Some((modified.as_millis() as u64, facts.len()))
 }
 
 #[cfg(test)]

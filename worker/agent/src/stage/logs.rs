@@ -30,7 +30,11 @@ use super::{
     log_journal::{Note, Notes},
 };
 
-use crate::{files, logs::spools::time_index, outage::Backoff};
+use crate::{
+    files,
+    logs::spools::{has_time_index, time_index},
+    outage::Backoff,
+};
 
 pub use super::log_journal::{LeftLog, Leftover, leftovers};
 
@@ -47,7 +51,7 @@ const MAX_UPLOADS: usize = 4;
 /// The count of bundle numbers that are reserved on disk at once.
 const RESERVE: u32 = 1_000;
 
-/// The logs of attempts that ran so long are stored with a time index; for shorter ones their end is exact enough.
+/// The logs of attempts that ran so long are stored with a time index; shorter ones only if the keeper has begun one.
 const TIMED_MS: u64 = 1_000;
 
 /// Bytes read at once where a log isn't kept in memory.
@@ -181,8 +185,9 @@ impl LogUploads {
     ) -> u32 {
         let length = stdout.1 + stderr.1;
         let large = are_long(stdout.1, stderr.1);
+        let is_indexed = |(spool, length): &(PathBuf, u64)| *length > 0 && has_time_index(spool);
         let spools = Spools {
-            is_timed: run_ms >= TIMED_MS,
+            is_timed: run_ms >= TIMED_MS || is_indexed(&stdout) || is_indexed(&stderr),
             ..Spools::new(key, stdout, stderr)
         };
         if length == 0 {

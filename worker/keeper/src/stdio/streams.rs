@@ -112,9 +112,13 @@ impl Streams {
         let is_isolated = isolation.is_apart() || spawn.sandbox().is_some();
         let needs_names = may_be_forked && is_isolated;
         let name_for = |path: &str| needs_names.then(|| PathBuf::from(format!("{path}.pipe")));
+        let pipe = |path: &str| {
+            let times = times::Times::of_task(spawn);
+            self.pipe(path, name_for(path), times, isolation)
+        };
 
-        let stdout = self.pipe(&spawn.stdout_path, name_for(&spawn.stdout_path), isolation)?;
-        let stderr = self.pipe(&spawn.stderr_path, name_for(&spawn.stderr_path), isolation)?;
+        let stdout = pipe(&spawn.stdout_path)?;
+        let stderr = pipe(&spawn.stderr_path)?;
         Ok(Written {
             pipes: [stdout, stderr],
         })
@@ -125,6 +129,7 @@ impl Streams {
         &self,
         path: &str,
         name: Option<PathBuf>,
+        times: times::Times,
         isolation: &Isolation,
     ) -> io::Result<Arc<Pipe>> {
         let (reader, writer) = match &name {
@@ -147,7 +152,7 @@ impl Streams {
             path: path.into(),
             file: None,
             lost: None,
-            times: Default::default(),
+            times,
         });
         let pipe = Arc::new(Pipe {
             number,

@@ -37,6 +37,7 @@ impl Written {
                 path: spool.path.to_string_lossy().into_owned(),
                 lost_bytes: spool.lost.map_or(0, |lost| lost.bytes),
                 lost_errno: spool.lost.map(|lost| lost.errno),
+                times: Some(spool.times.save()),
             };
             held.push(PauseGuard { _spool: spool });
             saved
@@ -65,7 +66,7 @@ impl Streams {
                 bytes: saved.lost_bytes,
                 errno,
             });
-            let times = super::times::Times::resume(saved.path.as_ref());
+            let times = super::times::Times::resume(saved.path.as_ref(), saved.times);
             let spool = Mutex::new(Spool {
                 path: saved.path.into(),
                 file: None,
