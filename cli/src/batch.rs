@@ -13,6 +13,7 @@ mod job;
 mod json;
 mod list;
 mod logs;
+mod misconfiguration;
 mod model;
 mod names;
 mod nodes;
@@ -20,6 +21,7 @@ mod paging;
 mod queues;
 mod retry;
 mod spec;
+mod start_errors;
 mod status;
 mod submit;
 

@@ -52,6 +52,7 @@ def grid(network):
                     s3_share_credentials=False,
                     task_credentials="owner",
                     sandbox_readable=[str(grid.root / "images")],
+                    image_registries=["http://127.0.0.1:*"],
                     mounts=[f"shared={grid.shared}:rw"],
                 )
             yield grid

@@ -11,6 +11,7 @@ use super::{
     Call,
     error::{ApiError, ApiResult, ErrorKind},
     json::decode,
+    misconfiguration,
     model::{Annotation, Container},
     names::{JobId, Part},
     status::{Ending, Status, epoch_ms, is_array, waiting_reason},
@@ -25,6 +26,8 @@ pub struct BatchJob {
     /// Empty unless a gateway submitted the job and the caller may read it.
     pub annotation: Arc<Annotation>,
     waiting_reason: Option<String>,
+    /// The `statusReason` of a job that can never start.
+    pub misconfiguration: Option<String>,
 }
 
 impl BatchJob {
@@ -78,6 +81,10 @@ impl BatchJob {
             task: inspection.task.unwrap_or_default(),
             annotation: Arc::new(annotation.unwrap_or_default()),
             waiting_reason: inspection.explanation.as_ref().map(waiting_reason),
+            misconfiguration: inspection
+                .infeasibility
+                .as_ref()
+                .map(misconfiguration::status_reason),
         })
     }
 
@@ -93,6 +100,7 @@ impl BatchJob {
             task,
             annotation: Arc::clone(&self.annotation),
             waiting_reason: None,
+            misconfiguration: None,
         }
     }
 
@@ -138,10 +146,14 @@ impl BatchJob {
     }
 
     pub fn status_reason(&self) -> Option<String> {
-        let ending = self.ending().map(|ending| ending.status_reason);
-        ending
-            .or_else(|| self.waiting_reason.clone())
-            .filter(|reason| !reason.is_empty())
+        let reason = match self.ending() {
+            Some(ending) => ending.status_reason,
+            None => {
+                let parts = [&self.misconfiguration, &self.waiting_reason];
+                Vec::from_iter(parts.into_iter().flatten().cloned()).join("; ")
+            }
+        };
+        Some(reason).filter(|reason| !reason.is_empty())
     }
 
     pub fn started_ms(&self) -> Option<u64> {
@@ -180,9 +192,12 @@ impl BatchJob {
         } = self.task;
         let detail = self.task.detail.clone();
         let worker = self.task.worker.clone();
+        // A task without a start time has ended while it was queued, after any attempts that it has.
+        let attempt = self.task.attempts.last().filter(|_| start_time.is_some());
         let mut last = v1::Attempt {
             cause,
             exit_code,
+            process_exit_code: attempt.and_then(|attempt| attempt.process_exit_code),
             signal,
             start_time,
             detail,

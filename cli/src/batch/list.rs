@@ -78,7 +78,8 @@ async fn of_parent(call: &Call, id: &str, request: &ListJobs, size: usize) -> Ap
         "multiNodeJobId",
         "must name a multi-node job",
     )?;
-    let states = request.job_status.unwrap_or(Status::Running).task_states();
+    let status = request.job_status.unwrap_or(Status::Running);
+    let states = status.task_states();
     if states.is_empty() {
         return Ok(Page::default());
     }
@@ -89,15 +90,37 @@ async fn of_parent(call: &Call, id: &str, request: &ListJobs, size: usize) -> Ap
         states,
         page_size: size as u32,
         page_token,
+        // Only an attempt has the exit code of a command that was stopped.
+        attempts: status == Status::Failed,
         ..Default::default()
     };
     let page = call.grid.jobs().list_tasks(query).await?;
-    let summaries = page
+    let mut children: Vec<BatchJob> = page
         .tasks
         .into_iter()
-        .map(|task| summary(call, &parent.with_task(task)))
+        .map(|task| parent.with_task(task))
         .collect();
+    if status == Status::Runnable {
+        add_misconfiguration(call, &mut children).await?;
+    }
+
+    let summaries = children.iter().map(|child| summary(call, child)).collect();
     Ok((summaries, next_token(page.next_page_token)))
+}
+
+/// Marks the queued children of one job if they can never start. They all need the same, so one is inspected.
+async fn add_misconfiguration(call: &Call, children: &mut [BatchJob]) -> ApiResult<()> {
+    let first = children.first().map(|child| child.id);
+    let Some(inspected) = BatchJob::fetch(call, first.as_slice()).await?.pop() else {
+        return Ok(());
+    };
+
+    for child in children {
+        child
+            .misconfiguration
+            .clone_from(&inspected.misconfiguration);
+    }
+    Ok(())
 }
 
 /// The caller's Batch jobs, newest first. A token is `JOB/TOKEN`: the job to go on with, and the grid's token for its page.

@@ -26,6 +26,8 @@ shapes! {
 
 /// Ranges in a definition or in overrides. One of the spec's overrides is needed for the main node's address.
 const MAX_RANGES: usize = limits::NODE_OVERRIDES - 1;
+/// Docker's size of `/dev/shm`, which a range without a `sharedMemorySize` can count on.
+const DEFAULT_SHM_MIB: u64 = 64;
 
 impl NodeProperties {
     /// The properties with overrides applied, in ranges that are ascending and don't overlap.
@@ -95,10 +97,11 @@ impl NodeProperties {
         Ok(range)
     }
 
-    /// The job's spec. The grid's nodes are alike, so each gets the largest resources that any range asks for.
+    /// The job's spec. The grid's nodes are alike, so each gets the largest resources and `/dev/shm` that any range asks for.
     pub fn to_spec(&self) -> ApiResult<v1::JobSpec> {
         let mut common = None;
         let mut resources = v1::Resources::default();
+        let mut shm_sizes = Vec::new();
         let mut overrides = Vec::new();
         for range in self
             .resolve(&NodeOverrides::default())?
@@ -109,6 +112,7 @@ impl NodeProperties {
             spec.constraints
                 .extend(constraint("instance_type", &range.instance_types));
             resources = largest(resources, spec.resources.take().unwrap_or_default());
+            shm_sizes.push(std::mem::take(&mut spec.shm_mib));
             let command = std::mem::take(&mut spec.command);
             let env = std::mem::take(&mut spec.env);
             overrides.push(v1::NodeOverride {
@@ -121,7 +125,7 @@ impl NodeProperties {
             ensure(
                 is_alike,
                 "nodeRangeProperties",
-                "may differ in command, environment and resources, but not in image or other settings",
+                "may differ in command, environment, resources and `sharedMemorySize`, but not in image or other settings",
             )?;
         }
         // An override without a command falls back to the job's, which must then be the image's.
@@ -149,6 +153,7 @@ impl NodeProperties {
         Ok(v1::JobSpec {
             command,
             resources: Some(resources),
+            shm_mib: largest_shm_mib(&shm_sizes),
             nodes: self.num_nodes,
             launch: v1::Launch::Main.into(),
             node_overrides: overrides,
@@ -180,6 +185,16 @@ fn parse_range(text: &str) -> ApiResult<RangeInclusive<u32>> {
             "targetNodes",
             "must be a range such as `0`, `0:3` or `1:`",
         )),
+    }
+}
+
+/// The size of `/dev/shm` that serves all ranges. 0 stands for a size that isn't given.
+fn largest_shm_mib(sizes: &[u64]) -> u64 {
+    let most = sizes.iter().copied().max().unwrap_or(0);
+    if most > 0 && sizes.contains(&0) {
+        most.max(DEFAULT_SHM_MIB)
+    } else {
+        most
     }
 }
 

@@ -10,7 +10,7 @@ use super::{
     error::{ApiResult, ensure},
     model::{ExitRule, RetryStrategy},
     names::matches_glob,
-    status::Ending,
+    status::{Ending, KILLED},
 };
 
 /// The highest signal number on Linux.
@@ -61,10 +61,16 @@ impl RetryStrategy {
                 ..by(Cause::Signal)
             })
             .collect();
+        let out_of_memory: Vec<_> = (1..=255)
+            .map(|code| Attempt {
+                process_exit_code: Some(code),
+                ..by(Cause::OutOfMemory)
+            })
+            .collect();
         let rules = [
             self.rules(&exits),
             self.rules(&signals),
-            self.rules(&[by(Cause::OutOfMemory)]),
+            self.rules(&out_of_memory),
         ]
         .concat();
         let policy = RetryPolicy {
@@ -108,6 +114,18 @@ impl RetryStrategy {
     }
 }
 
+/// The policy for a grid at rules 9, where running out of memory always has the code 137; `None` if nothing is retried.
+pub fn without_memory_codes(mut policy: RetryPolicy) -> Option<RetryPolicy> {
+    policy.rules.retain_mut(|rule| {
+        if rule.cause() != Cause::OutOfMemory {
+            return true;
+        }
+        let codes = std::mem::take(&mut rule.exit_codes);
+        codes.is_empty() || codes.contains(&KILLED.unsigned_abs())
+    });
+    Some(policy).filter(|policy| !policy.rules.is_empty())
+}
+
 impl ExitRule {
     fn check(&self) -> ApiResult<()> {
         let is_action = ["RETRY", "EXIT"]
@@ -140,5 +158,41 @@ impl ExitRule {
                 &self.on_exit_code,
                 &ending.exit_code.unwrap_or_default().to_string(),
             )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn retrying_only(code: &str) -> RetryPolicy {
+        let rule = |code: &str, action: &str| ExitRule {
+            on_exit_code: Some(code.to_owned()),
+            action: action.to_owned(),
+            ..ExitRule::default()
+        };
+        let strategy = RetryStrategy {
+            attempts: Some(2),
+            evaluate_on_exit: vec![rule(code, "RETRY"), rule("*", "EXIT")],
+        };
+        strategy.to_policy().unwrap().unwrap()
+    }
+
+    fn memory_codes(policy: &RetryPolicy) -> Option<Vec<u32>> {
+        let mut rules = policy.rules.iter();
+        let rule = rules.find(|rule| rule.cause() == Cause::OutOfMemory)?;
+        Some(rule.exit_codes.clone())
+    }
+
+    #[test]
+    fn an_older_grid_retries_a_lack_of_memory_by_the_code_137() {
+        assert_eq!(memory_codes(&retrying_only("75")), Some(vec![75]));
+
+        for (code, expected) in [("75", None), ("137", Some(Vec::new()))] {
+            let policy = without_memory_codes(retrying_only(code)).unwrap();
+            assert_eq!(memory_codes(&policy), expected, "{code}");
+        }
     }
 }

@@ -9,6 +9,7 @@ use super::{
     model::{Annotation, DependencyType, JobDefinition, JobDependency, StringMap},
     names::{JobId, Part, resource_name},
     queues::GRID_ENVIRONMENT,
+    retry,
 };
 
 /// The part of a spec that a definition determines.
@@ -92,6 +93,7 @@ pub fn of_job(
         .iter()
         .try_for_each(|dependency| add_dependency(&mut spec, dependency))?;
     add_variables(&mut spec);
+    spec.own_exit_code = true;
     spec.annotation = encode(json!(job)).into();
     let fits = spec.annotation.len() <= limits::ANNOTATION_BYTES;
     ensure(
@@ -100,6 +102,15 @@ pub fn of_job(
         "and the job's overrides exceed 64 KiB together; pass large values through S3",
     )?;
     Ok(spec)
+}
+
+/// A job's spec for a grid at rules 9, which kills a whole task when it runs out of memory.
+pub fn for_rules_9(spec: v1::JobSpec) -> v1::JobSpec {
+    v1::JobSpec {
+        own_exit_code: false,
+        retry: spec.retry.and_then(retry::without_memory_codes),
+        ..spec
+    }
 }
 
 /// Fits 0 to 9999 into the grid's priorities, keeping the small values that people use apart.

@@ -3,13 +3,14 @@
 use proto::v1::{self, Cause, JobState, TaskState};
 use serde::{Deserialize, Serialize};
 
+use super::start_errors;
 use crate::view::times::moment;
 
 const EXITED: &str = "Essential container in task exited";
 const NOT_STARTED: &str = "Task failed to start";
 const OUT_OF_MEMORY: &str = "OutOfMemoryError: Container killed due to memory usage";
 /// Docker's exit code for SIGKILL.
-const KILLED: i32 = 137;
+pub const KILLED: i32 = 137;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
@@ -92,15 +93,10 @@ impl Ending {
     pub fn of(attempt: &v1::Attempt, job_reason: &str) -> Self {
         let code = attempt
             .exit_code
+            .or(attempt.process_exit_code)
             .or((attempt.signal > 0).then_some(128 + attempt.signal));
-        let stopped = code.or(attempt.start_time.map(|_| KILLED));
         let detail = Some(attempt.detail.clone()).filter(|detail| !detail.is_empty());
-        let step = if attempt.detail.starts_with("the image `") {
-            "Pull"
-        } else {
-            "Start"
-        };
-        let cannot_start = || Some(format!("Cannot{step}ContainerError: {}", attempt.detail));
+        let cannot_start = || Some(start_errors::reason(&attempt.detail));
         let lost;
         let (status_reason, reason, exit_code) = match attempt.cause() {
             Cause::Unspecified | Cause::ExitCode | Cause::Signal => {
@@ -112,8 +108,12 @@ impl Ending {
                     code,
                 )
             }
-            Cause::OutOfMemory => (EXITED, Some(OUT_OF_MEMORY.to_owned()), Some(KILLED)),
-            Cause::TimeLimit => ("Job attempt duration exceeded timeout", None, stopped),
+            Cause::OutOfMemory => {
+                // An older worker fails the attempt even if its command has exited with 0.
+                let code = code.filter(|code| *code != 0).unwrap_or(KILLED);
+                (EXITED, Some(OUT_OF_MEMORY.to_owned()), Some(code))
+            }
+            Cause::TimeLimit => ("Job attempt duration exceeded timeout", None, code),
             Cause::CommandNotFound => (NOT_STARTED, cannot_start(), Some(127)),
             Cause::CommandNotExecutable => (NOT_STARTED, cannot_start(), Some(126)),
             Cause::StageIn | Cause::Infeasible => (NOT_STARTED, cannot_start(), None),
@@ -124,10 +124,10 @@ impl Ending {
                 (lost.as_str(), detail, None)
             }
             Cause::Preempted => ("Job attempt was preempted", detail, None),
-            Cause::Gang => ("Another node of the job failed", detail, stopped),
+            Cause::Gang => ("Another node of the job failed", detail, code),
             Cause::Dependency => ("Dependent Job failed", None, None),
-            Cause::Cancelled if job_reason.is_empty() => ("Job was cancelled", None, stopped),
-            Cause::Cancelled => (job_reason, None, stopped),
+            Cause::Cancelled if job_reason.is_empty() => ("Job was cancelled", None, code),
+            Cause::Cancelled => (job_reason, None, code),
         };
         Self {
             status_reason: status_reason.to_owned(),

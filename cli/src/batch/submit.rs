@@ -7,7 +7,7 @@ use super::{
     Call,
     container::ContainerOverrides,
     definitions,
-    error::{ApiError, ApiResult, ErrorKind, ensure},
+    error::{ApiError, ApiResult, ErrorKind, ensure, invalid},
     job::BatchJob,
     json::shapes,
     model::{
@@ -71,21 +71,71 @@ async fn create(call: &Call, request: SubmitJob, name: &str, queue: &str) -> Api
         request_id: call.request_id.clone(),
         ..request.apply_to(definition)?
     };
-    let spec = Some(Box::new(spec::of_job(&job, name, queue, size)?));
-    match call
-        .grid
-        .jobs()
-        .submit(v1::SubmitJobRequest {
-            request_id: job.request_id,
-            spec,
-        })
-        .await
-    {
+    let spec = spec::of_job(&job, name, queue, size)?;
+    let tasks = size.unwrap_or(spec.nodes.max(1).into());
+
+    let submitted = match send(call, spec.clone()).await {
+        Err(error) if error.has_reason(ErrorReason::RulesTooOld) => {
+            send(call, spec::for_rules_9(spec)).await
+        }
+        other => other,
+    };
+    match submitted {
+        Ok(job) => Ok(job.id),
         Err(error) if error.has_reason(ErrorReason::RequestIdConflict) => Err(ApiError::new(
             ErrorKind::NotFound,
             "an earlier try submitted this job; find it with `millgrid ls`",
         )),
-        other => Ok(other?.id),
+        Err(error) => {
+            check_ever_fits(call, queue, tasks, &error).await?;
+            Err(error.into())
+        }
+    }
+}
+
+async fn send(call: &Call, spec: v1::JobSpec) -> Result<v1::Job, client::Error> {
+    let request = v1::SubmitJobRequest {
+        request_id: call.request_id.clone(),
+        spec: Some(Box::new(spec)),
+    };
+    call.grid.jobs().submit(request).await
+}
+
+/// Fails if `refusal` says that a queue is full, but it wouldn't take this many tasks even when empty. Retries are futile then.
+async fn check_ever_fits(
+    call: &Call,
+    queue: &str,
+    tasks: u64,
+    refusal: &client::Error,
+) -> ApiResult<()> {
+    let is_queue_full = refusal.has_reason(ErrorReason::QueueFull);
+    let is_full = is_queue_full || refusal.has_reason(ErrorReason::OwnerQuota);
+    if !is_full || tasks == 1 {
+        return Ok(());
+    }
+
+    let name = queue.to_owned();
+    let found = call.grid.queues().get(v1::GetQueueRequest { name }).await?;
+    let limits = if is_queue_full {
+        vec![found.limits]
+    } else {
+        // The gateway doesn't know which quota is the caller's.
+        found.quotas.iter().map(|quota| quota.limits).collect()
+    };
+    let most = limits
+        .iter()
+        .flatten()
+        .map(|limits| limits.max_queued)
+        .max();
+
+    match most {
+        Some(most) if (1..tasks).contains(&most) => {
+            let problem = format!(
+                "`{queue}` lets at most {most} of your tasks wait, and this job has {tasks}; split the job, or have an operator raise `--max-queued`"
+            );
+            Err(invalid("jobQueue", &problem))
+        }
+        _ => Ok(()),
     }
 }
 
