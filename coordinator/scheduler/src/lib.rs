@@ -40,7 +40,7 @@ mod submission;
 mod view;
 
 pub use apply::{HighestIds, Interrupted, SLOT_AHEAD_MS, check_schedule_name, name_of, request_of};
-pub use explain::Pool;
+pub use explain::{AbsentWorker, Pool};
 pub use job::Tombstone;
 pub use plan::{
     Cursor, Deferred, Demand, GangDemand, Holders, Locality, Offer, Plan, Purchase, Supply,

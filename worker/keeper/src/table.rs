@@ -76,6 +76,8 @@ pub(crate) struct RunningProcess {
     pub disk: Option<Arc<Disk>>,
     /// The reason why the keeper killed the task, as a message for its owner.
     pub verdict: Option<String>,
+    /// Whether the keeper has killed some of the task's processes for lack of memory.
+    pub was_out_of_memory: bool,
     /// The pipe of the task's standard input.
     pub input: Option<Input>,
     pub written: Written,
@@ -120,6 +122,8 @@ pub(crate) struct Watched {
     pub user: u32,
     /// The memory limit; 0: none.
     pub limit_mib: u64,
+    /// Whether only the largest processes are killed at that limit.
+    pub own_exit_code: bool,
     pub disk: Option<Arc<Disk>>,
     pub confinement: Confinement,
 }
@@ -402,6 +406,7 @@ impl ProcessTable {
                 key: *key,
                 user: running.spawn.user(),
                 limit_mib: running.memory_mib,
+                own_exit_code: running.spawn.own_exit_code,
                 disk: running.disk.clone(),
                 confinement: running.confinement.clone(),
             });

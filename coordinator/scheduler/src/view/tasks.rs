@@ -315,6 +315,7 @@ impl State {
             number: fact.attempt,
             state: state as i32,
             exit_code: (fact.cause == Cause::ExitCode).then_some(fact.exit_code),
+            process_exit_code: process_exit_code(fact),
             signal: fact.signal,
             cause: fact.cause as i32,
             detail: fact.detail.to_string(),
@@ -399,6 +400,12 @@ fn ascending(spans: &[Span], from: u32) -> impl Iterator<Item = u32> {
         }
         Some(ordinal)
     })
+}
+
+/// The code with which an attempt's process exited; `None` if a signal ended it, or its worker has reported no exit.
+fn process_exit_code(fact: &EndedAttempt) -> Option<i32> {
+    let is_reported = fact.cause == Cause::ExitCode || fact.exit_code != 0 || fact.run_ms > 0;
+    (is_reported && fact.signal == 0).then_some(fact.exit_code)
 }
 
 fn lease_state(lease: &Lease) -> TaskState {

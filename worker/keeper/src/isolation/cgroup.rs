@@ -28,6 +28,8 @@ pub(crate) struct Limits {
     cpu_milli: u64,
     /// Processes and threads together. Only sandboxed tasks have this limit, and all of them do.
     processes: u32,
+    /// Whether the kernel kills one process at the memory limit, and not all. Version 1 never kills more.
+    kills_one: bool,
 }
 
 /// The cgroups of one keeper.
@@ -75,6 +77,7 @@ impl Limits {
             memory_mib: spawn.memory_mib,
             cpu_milli: spawn.cpu_milli,
             processes,
+            kills_one: spawn.own_exit_code,
         }
     }
 

@@ -77,6 +77,24 @@ fn memory_is_limited_and_its_peak_is_known() {
 }
 
 #[test]
+fn a_task_with_its_own_exit_code_outlives_the_kill_of_a_child() {
+    let Some(mut keeper) = start() else { return };
+    for (job, code, end) in [(1, 0, End::ExitCode), (2, 3, End::OutOfMemory)] {
+        // The pause gives the keeper's watch time to see the kill.
+        let script = format!("dd if=/dev/zero of=/dev/null bs=64M count=1; sleep 1; exit {code}");
+        let spawn = Spawn {
+            memory_mib: 16,
+            own_exit_code: true,
+            ..shell(&keeper, job, USER + 41, &script)
+        };
+        keeper.send([Message::Spawn(spawn)]);
+        let exited = keeper.exited(key(job));
+        assert_eq!((exited.end(), exited.exit_code), (end, code), "{exited:?}");
+        assert_eq!(exited.detail.contains("lack of memory"), code == 0);
+    }
+}
+
+#[test]
 fn cpu_time_is_limited() {
     let Some(mut keeper) = start() else { return };
     let busy = shell(&keeper, 1, USER + 1, "while :; do :; done");

@@ -90,9 +90,6 @@ impl Group {
             group.either(&group.pids, &group.memory),
             group.either("pids.current", "cgroup.events"),
         )?;
-        if group.is_unified {
-            write(&group.memory, "memory.oom.group", "1")?;
-        }
         // A task must not escape into swap. A kernel without swap has no such file.
         match write(
             &group.memory,
@@ -122,6 +119,10 @@ impl Group {
             self.either("memory.limit_in_bytes", "memory.max"),
             &bytes,
         )?;
+        if self.is_unified {
+            let kills_all = if limits.kills_one { "0" } else { "1" };
+            write(&self.memory, "memory.oom.group", kills_all)?;
+        }
         write(&self.pids, "pids.max", &or(limits.processes.into(), "max"))?;
         let quota_us = match limits.cpu_milli {
             0 => 0,
@@ -292,6 +293,7 @@ mod tests {
                 memory_mib: 64,
                 cpu_milli: 500,
                 processes: 0,
+                kills_one: false,
             })
             .unwrap();
         for (name, expected) in written {
