@@ -79,6 +79,7 @@ reasons! {
     RulesTooOld = "RULES_TOO_OLD": "The request needs a newer rules version than the grid has.",
     RulesVersion = "RULES_VERSION": "The grid can't change to this rules version.",
     SingleMember = "SINGLE_MEMBER": "A grid of one coordinator needs `--single`.",
+    TooManyInvitations = "TOO_MANY_INVITATIONS": "Too many coordinators were added and have not joined.",
     TransferFailed = "TRANSFER_FAILED": "The leadership could not be transferred.",
     UnsettledSegments = "UNSETTLED_SEGMENTS": "Too many history segments are waiting to be stored.",
     WrongPeer = "WRONG_PEER": "A peer's request names the wrong cluster or member.",

@@ -24,7 +24,7 @@ const MAX_LEARNER_LAG: u64 = 1_000;
 const STEADY_TIMEOUTS: u64 = 1;
 /// Ticks for which an invitation is valid: ten minutes.
 const INVITATION_TICKS: u64 = 12_000;
-/// The most open invitations. Operators type them by hand, so this bound is not reached in practice.
+/// The most open invitations.
 const MAX_INVITATIONS: usize = 256;
 
 /// The progress of a coordinator that asked to join.
@@ -65,6 +65,9 @@ pub enum MembershipError {
     /// Another change is under way.
     #[error("another change of members is under way")]
     Busy,
+    /// The limit on open invitations is reached.
+    #[error("{MAX_INVITATIONS} other names are invited and have not joined")]
+    TooManyInvitations,
     /// The remaining voters that answer would not be a majority.
     #[error("without `{name}`, the reachable members are not a quorum")]
     NoMajority {
@@ -220,7 +223,8 @@ impl Replica {
     /// name or its member still answers. Invitations are lost in a change of leader.
     ///
     /// # Errors
-    /// [`MembershipError::NotLeading`]; [`MembershipError::NameInUse`] if it is the leader's own name.
+    /// [`MembershipError::NotLeading`]; [`MembershipError::NameInUse`] if it is the leader's own name;
+    /// [`MembershipError::TooManyInvitations`].
     pub fn invite(&mut self, name: &str) -> Result<(), MembershipError> {
         if !self.leading() {
             return Err(MembershipError::NotLeading);
@@ -229,10 +233,12 @@ impl Replica {
             return Err(name_in_use(name));
         }
 
-        if self.members.invited.len() < MAX_INVITATIONS {
-            let expiry = self.ticks + INVITATION_TICKS;
-            self.members.invited.insert(name.to_owned(), expiry);
+        let invited = &mut self.members.invited;
+        if invited.len() >= MAX_INVITATIONS && !invited.contains_key(name) {
+            return Err(MembershipError::TooManyInvitations);
         }
+
+        invited.insert(name.to_owned(), self.ticks + INVITATION_TICKS);
         Ok(())
     }
 

@@ -54,3 +54,18 @@ fn members_change_as_the_scenarios_say() {
         assert_eq!(written, now, "UPDATE_GOLDEN=1 rewrites {path}");
     }
 }
+
+#[test]
+fn an_invitation_beyond_the_limit_is_refused_until_others_expire() {
+    let mut group = Group::new(3);
+    for number in 0..256 {
+        assert_eq!(group.invite(&format!("n{number}")), "");
+    }
+
+    let refusal = "refused: 256 other names are invited and have not joined";
+    assert_eq!(group.invite("c4"), refusal);
+    assert_eq!(group.invite("n0"), "", "an open invitation can be renewed");
+
+    group.wait(601);
+    assert_eq!(group.invite("c4"), "");
+}

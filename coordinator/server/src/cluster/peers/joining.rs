@@ -113,6 +113,11 @@ pub fn refused(unchanged: &MembershipError) -> Status {
             ErrorReason::NotFound,
             "see `millgrid cluster status`; add a new one with `millgrid cluster add NAME`",
         ),
+        MembershipError::TooManyInvitations => (
+            Code::FailedPrecondition,
+            ErrorReason::TooManyInvitations,
+            "try again in ten minutes, when those invitations have expired",
+        ),
         MembershipError::NoMajority { .. } => (
             Code::FailedPrecondition,
             ErrorReason::NoMajority,
