@@ -46,6 +46,7 @@ impl Recovered {
     }
 
     /// The members and the voters' ids after the committed changes in the log, which `configuration` doesn't include.
+    /// A disk that replaces another one has the same name, and is listed behind it.
     pub fn newest_members(&self) -> (Vec<Member>, Vec<u64>) {
         let mut configuration = self.configuration.clone();
         let snapshot_index = self.snapshot_index();

@@ -1,6 +1,9 @@
 //! The checks that keep `restore` and `recover` from ending a live cluster or dropping a newer backup.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -137,10 +140,14 @@ pub(super) async fn refuse_living(
     let answers = join_all(asked).await.into_iter().flatten();
     let living: BTreeMap<String, usize> = answers
         .filter(|one| one.cluster_id == cluster_id)
-        .map(|one| (one.name, one.members.len()))
+        .map(|one| (one.name, count_places(&one.members)))
         .collect();
     // Live members know the current number of members best.
-    let of = living.values().copied().max().unwrap_or(members.len());
+    let of = living
+        .values()
+        .copied()
+        .max()
+        .unwrap_or(count_places(members));
     if living.len() + usize::from(own.is_some()) <= of / 2 {
         return Ok(());
     }
@@ -160,4 +167,24 @@ pub(super) async fn refuse_living(
              `grid_prefix`"
         ),
     }))
+}
+
+/// The number of places in a cluster. During a replacement two disks share a name, and only one of them votes.
+fn count_places(members: &[Member]) -> usize {
+    let names: BTreeSet<&str> = members.iter().map(|member| member.name.as_str()).collect();
+    names.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replacement_does_not_raise_the_quorum() {
+        let members = ["c1", "c2", "c3", "c2"].map(|name| Member {
+            name: name.to_owned(),
+            ..Member::default()
+        });
+        assert_eq!(count_places(&members), 3);
+    }
 }
