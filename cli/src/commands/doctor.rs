@@ -34,7 +34,8 @@ const CLOCK_SKEW_THRESHOLD: Duration = Duration::from_secs(5);
 /// A higher latency to a coordinator is reported.
 const LATENCY_THRESHOLD: Duration = Duration::from_millis(200);
 /// The next step when a quorum is lost.
-const RECOVERY_HINT: &str = "start the coordinators that are down, and check their peer ports; if most disks are lost for good, \
+const RECOVERY_HINT: &str = "start the coordinators that are down, and check their peer ports; if they exit with code 75, \
+                       their logs say what to do; if most disks are lost for good, \
                        run `millgrid-coordinator recover` on a coordinator that still has its disk";
 
 /// Optional checks.
@@ -97,7 +98,8 @@ pub async fn findings(context: &Context) -> Result<Vec<Finding>, Failure> {
             if answers > 0 {
                 findings.extend(grid(context).await?);
             } else if all_down {
-                let advice = "start them; if all their disks are lost, run `millgrid-coordinator restore --from latest`";
+                let advice = "start them; if they exit with code 75, their logs say what to do; \
+                              if all their disks are lost, run `millgrid-coordinator restore --from latest`";
                 findings.push(Finding::wrong(
                     "coordinators",
                     "none can be reached",

@@ -136,13 +136,14 @@ fn set_environment(command: &mut Command, state: &State, record: &Record) -> Res
         let foreign = ["MILLGRID_COORDINATOR_", "MILLGRID_WORKER_", "AWS_"]
             .iter()
             .any(|prefix| text.starts_with(prefix));
-        // `millgrid dev` doesn't write these keys, and tests of failures and limits set them.
-        let is_for_tests = [
+        // `millgrid dev` doesn't write these keys. Tests of failures and limits set them, and users after a panic.
+        let is_passed_on = [
             "MILLGRID_WORKER_OUTAGE_TIMEOUT",
             "MILLGRID_COORDINATOR_MEMORY_MIB",
+            "MILLGRID_COORDINATOR_SKIP_PANICS_FROM",
         ]
         .contains(&&*text);
-        if foreign && !is_for_tests && !text.starts_with("MILLGRID_COORDINATOR_ACCOUNTING") {
+        if foreign && !is_passed_on && !text.starts_with("MILLGRID_COORDINATOR_ACCOUNTING") {
             command.env_remove(&name);
         }
     }

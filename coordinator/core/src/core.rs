@@ -6,7 +6,7 @@ mod outcomes;
 mod routes;
 mod write_gate;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use proto::{
@@ -54,6 +54,8 @@ use crate::{
     workers::{
         execs::Execs,
         grants::{self, InstructionBatch},
+        locality::Caches,
+        planner_guard::PlannerGuard,
         planning::Planning,
         reports,
         sessions::Sessions,
@@ -81,6 +83,9 @@ pub struct Core {
     schedules: Schedules,
     specs: Specs,
     planning: Planning,
+    /// The guards of the planners of grants and of pools. One goes on while the other is paused.
+    planning_guard: PlannerGuard,
+    pools_guard: PlannerGuard,
     consistency: ConsistencyChecker,
     history: History,
     outboxes: Outboxes,
@@ -88,6 +93,8 @@ pub struct Core {
     tick_in_flight: bool,
     /// After a dropped proposal, no tick is proposed before this local time.
     tick_not_before_ms: u64,
+    /// After one of the grid's own commands was dropped for a panic, no entry is proposed before this local time.
+    entries_not_before_ms: u64,
     stored_snapshots: u64,
 }
 
@@ -105,6 +112,9 @@ struct ParkedRequest {
     request: IncomingRequest,
 }
 
+/// A method of [`Planning`] that proposes grants for the sessions that were heard.
+type PlanningStep = fn(&mut Planning, &mut Context, &BTreeSet<u64>, &Caches);
+
 /// The leader's steps at the end of a batch, in order. Calls that a step ends are removed before the next step.
 const LEADERS_TURNS: &[fn(&mut Core)] = &[
     Core::answer_ready,
@@ -116,13 +126,7 @@ const LEADERS_TURNS: &[fn(&mut Core)] = &[
     |core| core.inputs.tick(&mut core.context),
     |core| core.execs.tick(&mut core.context),
     Core::plan,
-    |core| {
-        core.pools.tick(
-            &mut core.context,
-            core.sessions.heard(),
-            core.planning.has_just_granted(),
-        )
-    },
+    Core::scale_pools,
     Core::fire_timers,
     |core| {
         let allows_writes = core.write_gate.is_open(&core.context);
@@ -168,12 +172,15 @@ impl Core {
             pools: Pools::default(),
             specs: Specs::default(),
             planning: Planning::default(),
+            planning_guard: PlannerGuard::default(),
+            pools_guard: PlannerGuard::default(),
             consistency: ConsistencyChecker::default(),
             history: History::default(),
             outboxes: Outboxes::default(),
             snapshots: Snapshots::default(),
             tick_in_flight: false,
             tick_not_before_ms: 0,
+            entries_not_before_ms: 0,
             stored_snapshots: 0,
         };
         core.context.check_rules();
@@ -397,6 +404,11 @@ impl Core {
     fn apply(&mut self, index: u64, term: u64, entry: &Entry, bytes: usize) {
         let applied = self.context.apply(index, entry);
 
+        // A release without the bug would make something else of this entry, so it must not be replayed.
+        if self.context.report_skipped() {
+            self.snapshots.want();
+        }
+
         self.snapshots.applied(term, bytes, entry.commands.len());
         if audit::is_of_people(&entry.commands) {
             let records = audit::read(index, entry, &applied.outcomes);
@@ -497,8 +509,30 @@ impl Core {
             self.abandon(waiter, refusal::leader_changed());
         }
         for (waiter, outcome) in waiters.into_iter().zip(applied.outcomes) {
-            self.decided(waiter, outcome);
+            match outcome {
+                Err(rejection) if rejection.is_of_panic() => self.panicked(waiter, rejection),
+                outcome => self.decided(waiter, outcome),
+            }
         }
+    }
+
+    /// Fails the waiter of a command that was dropped because it panics. Workers and the leader itself will repeat theirs,
+    /// so the next entry waits.
+    fn panicked(&mut self, waiter: Waiter, rejection: Rejection) {
+        let is_of_user = matches!(
+            waiter,
+            Waiter::Write(_)
+                | Waiter::Jobs(_)
+                | Waiter::Removal(_)
+                | Waiter::Exec(_)
+                | Waiter::Stream { .. }
+        );
+        if is_of_user {
+            return self.abandon(waiter, rejection.into());
+        }
+
+        self.entries_not_before_ms = self.context.now_ms() + limits::PANIC_PAUSE_MS;
+        self.abandon(waiter, refusal::leader_changed());
     }
 
     /// Passes an applied command's outcome to its waiter.
@@ -813,11 +847,51 @@ impl Core {
         if self.sessions.take_newly_eligible() {
             self.planning.state_changed();
         }
-        self.planning.plan(
-            &mut self.context,
-            self.sessions.heard(),
-            self.sessions.caches(),
-        );
+        self.guard_planning(Planning::plan);
+    }
+
+    /// Runs a step of the planner of grants, and handles its panic.
+    fn guard_planning(&mut self, step: PlanningStep) {
+        let heard = self.sessions.heard();
+        let caches = self.sessions.caches();
+
+        let result = self.planning_guard.run(&mut self.context, |context| {
+            step(&mut self.planning, context, heard, caches)
+        });
+        let Err(panic) = result else {
+            return;
+        };
+
+        let rehearsal = |state: &State| drop(self.planning.next_plan(state, heard, caches));
+        self.planning_guard
+            .cancel_faulty_jobs(&mut self.context, panic, rehearsal);
+    }
+
+    /// Evaluates the pools. After a panic their soft state may be half changed, so it begins again as at a new leader.
+    fn scale_pools(&mut self) {
+        let heard = self.sessions.heard();
+        let has_granted = self.planning.has_just_granted();
+
+        let result = self.pools_guard.run(&mut self.context, |context| {
+            self.pools.tick(context, heard, has_granted)
+        });
+        let Err(panic) = result else {
+            return;
+        };
+        if let Leadership::Leading { term, .. } = self.context.leadership() {
+            self.pools.start_leading(term);
+        }
+
+        let settings = self.context.settings().clone();
+        let now_ms = self.context.now_ms();
+        let wall_ms = self.context.wall_ms();
+        let rehearsal = |state: &State| {
+            let mut context = Context::new(settings.clone(), state.applied_index(), state.clone());
+            context.set_time(now_ms, wall_ms);
+            Pools::default().tick(&mut context, heard, false);
+        };
+        self.pools_guard
+            .cancel_faulty_jobs(&mut self.context, panic, rehearsal);
     }
 
     /// Proposes a `Tick` when a timer has expired or spending must be metered. It proposes no further one until an
@@ -835,17 +909,15 @@ impl Core {
 
     /// Turns the waiting commands into entries, and refuses those that are too large for one.
     fn propose(&mut self) {
-        self.planning.plan_with_submits(
-            &mut self.context,
-            self.sessions.heard(),
-            self.sessions.caches(),
-        );
+        self.guard_planning(Planning::plan_with_submits);
 
         for (waiter, refused) in self.context.take_refused() {
             self.abandon(waiter, refused);
         }
 
-        self.context.propose_entries();
+        if self.context.now_ms() >= self.entries_not_before_ms {
+            self.context.propose_entries();
+        }
     }
 
     /// Runs the upkeep that leaders and followers share.

@@ -143,6 +143,8 @@ pub const RENEWAL_ROUND_MS: u64 = 100;
 /// Milliseconds before the leader retries a dropped proposal or round. During a leadership transfer every retry would
 /// be dropped at once.
 pub const DROPPED_PAUSE_MS: u64 = 50;
+/// Milliseconds before the leader repeats its own work after a panic that was skipped, since it may panic again.
+pub const PANIC_PAUSE_MS: u64 = 1_000;
 
 /// Milliseconds between two marks at which the digests of events are compared.
 pub const MARK_INTERVAL_MS: u64 = 1_000;

@@ -155,6 +155,8 @@ pub enum Effect {
     },
     /// The rules refuse a pool's declaration: a human must look.
     DeclarationRefused { pool: String, reason: String },
+    /// A command or job was skipped because of a panic: a human must look.
+    PanicSkipped { report: String },
     /// Append these records to the audit trail.
     Audit(Vec<Audited>),
     /// The replicas differ after this index and nobody has a majority: a human must look. Absent: they agree again.

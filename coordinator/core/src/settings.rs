@@ -44,6 +44,9 @@ pub struct Settings {
     /// The newest version of the rules that this member follows, 1 to [`scheduler::NEWEST_RULES`]. Below the newest, the
     /// grid's rules aren't raised, so that an older release can take over again.
     pub newest_rules: u32,
+    /// From this log index on, a command that panics is dropped, or the job at fault is set aside. Any other panic of the
+    /// rules unwinds out of the core, with a [`scheduler::Panic`] as its payload.
+    pub skip_panics_from: Option<u64>,
     /// The memory that this member may use; 0: unknown. The state is limited to a quarter of the smallest voter's.
     pub memory_bytes: u64,
     /// Ended jobs that are due for the history wait this long, so that they move in one batch.
@@ -81,6 +84,7 @@ impl Settings {
             session_expiry_ms: 35_000,
             failover_expiry_ms: 60_000,
             newest_rules: scheduler::NEWEST_RULES,
+            skip_panics_from: None,
             memory_bytes: 0,
             cut_pause_ms: 60_000,
             sends_ends: false,

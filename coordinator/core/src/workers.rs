@@ -4,6 +4,7 @@ pub(crate) mod execs;
 pub(crate) mod grants;
 pub(crate) mod locality;
 mod old_outputs;
+pub(crate) mod planner_guard;
 pub(crate) mod planning;
 pub(crate) mod reports;
 pub(crate) mod sessions;

@@ -203,6 +203,7 @@ impl Leader {
             | Effect::ReadHistory { .. }
             | Effect::Summarize { .. }
             | Effect::DeclarationRefused { .. }
+            | Effect::PanicSkipped { .. }
             | Effect::AskCalendar { .. }
             | Effect::Audit(_)
             | Effect::Report(_)

@@ -17,6 +17,7 @@ mod hold;
 mod launches;
 mod metering;
 mod needs;
+mod planted;
 mod pools;
 mod publications;
 mod quarantine;
@@ -29,6 +30,7 @@ mod retry;
 mod revisions;
 mod schedules;
 mod sessions;
+mod set_aside;
 mod set_job;
 mod stream;
 mod submit;
@@ -37,6 +39,8 @@ mod timers;
 pub use restore::{HighestIds, Interrupted};
 pub(crate) use retry::ordinals_in;
 pub use schedules::{SLOT_AHEAD_MS, check_schedule_name};
+pub use set_aside::SET_ASIDE_REASON;
+pub(crate) use set_aside::{FaultyJobs, Remedy};
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -116,6 +120,7 @@ macro_rules! commands {
             /// Refuses a command that the active rules don't know, or that fails its own validation.
             fn admit_new(&self, command: &Command) -> Result<(), Rejection> {
                 self.admit_kind(command)?;
+                self.panic_if_planted_in_admission(command);
                 match command {
                     $(Command::$command(asked) => self.$admit(asked),)*
                 }
@@ -297,8 +302,10 @@ impl<'s> Transition<'s> {
         }
         self.state.admit_new(command)?;
 
+        let start = self.command_start();
         self.meter_before(command);
         let outcome = self.carry_out(command);
+        self.panic_if_planted(command, start);
 
         let request = request_of(command);
         self.state

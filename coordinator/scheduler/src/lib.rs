@@ -9,7 +9,7 @@
 //!
 //! In reading order: `limits`, `state` (with the outcomes of commands), `resources` (requirements, sessions and pools),
 //! `job` (the record of a job and of its tasks), `sharing` (queues and access), `apply` (a file per command), `plan`,
-//! `explain`, `view`, `submission`, `retention` (history and memory), `rules`, `snapshot`.
+//! `explain`, `view`, `submission`, `retention` (history and memory), `rules`, `snapshot`, `panics`.
 
 // The crate is pure; `clippy.toml` lists what that rules out.
 #![cfg_attr(
@@ -27,6 +27,7 @@ mod apply;
 #[allow(clippy::float_arithmetic)]
 mod explain;
 mod job;
+mod panics;
 #[allow(clippy::float_arithmetic, clippy::cast_precision_loss)]
 mod plan;
 mod resources;
@@ -39,9 +40,13 @@ mod submission;
 #[allow(clippy::float_arithmetic, clippy::cast_precision_loss)]
 mod view;
 
-pub use apply::{HighestIds, Interrupted, SLOT_AHEAD_MS, check_schedule_name, name_of, request_of};
+pub use apply::{
+    HighestIds, Interrupted, SET_ASIDE_REASON, SLOT_AHEAD_MS, check_schedule_name, name_of,
+    request_of,
+};
 pub use explain::Pool;
 pub use job::Tombstone;
+pub use panics::{Panic, PanicGuard};
 pub use plan::{
     Cursor, Deferred, Demand, GangDemand, Holders, Locality, Offer, Plan, Purchase, Supply,
     WantedLaunch, plan, plan_near, plan_with,

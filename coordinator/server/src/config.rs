@@ -131,6 +131,8 @@ pub struct Config {
     /// The newest rules version that this member follows. A version below the release's newest keeps a downgrade
     /// possible: the grid stays at that version as long as one member does.
     pub newest_rules: u32,
+    /// The log index from which panics of the rules are skipped; absent: a panic ends the process.
+    pub skip_panics_from: Option<u64>,
     /// The log filter, e.g. `info` or `coordinator=debug`.
     pub log: String,
     /// The format of the process's log.

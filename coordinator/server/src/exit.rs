@@ -24,6 +24,8 @@ pub enum Exit {
     Removed = 73,
     /// Another cluster has claimed the grid's S3 prefix: a successor of this cluster, or another grid.
     Superseded = 74,
+    /// The rules panicked on an entry or a job, and `skip_panics_from` doesn't cover that.
+    Panicked = 75,
 }
 
 impl Exit {

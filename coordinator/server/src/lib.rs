@@ -32,6 +32,7 @@ mod disk;
 mod fleet;
 mod history;
 mod insights;
+mod panics;
 mod program;
 mod results;
 mod secrets;

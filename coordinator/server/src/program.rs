@@ -28,7 +28,7 @@ use crate::{
     config::keys::Task,
     disk::private::keep_private,
     exit::{Ending, Exit},
-    results,
+    panics, results,
     telemetry::{accounting, events, webhooks},
 };
 
@@ -47,7 +47,7 @@ pub fn main() -> ! {
         }
     };
     log::start(EnvFilter::new(&config.log), config.log_format);
-    abort_on_panic();
+    panics::set_hook();
     if let Err(error) = keep_private(&config.data_dir) {
         let directory = config.data_dir.display();
         warn!(%error, %directory, "can't restrict access to the data directory; it should belong to this user, with mode 0700");
@@ -245,13 +245,4 @@ async fn hand_over(running: &Running) {
     if timeout(HANDOVER, other).await.is_err() {
         info!("no other member became leader in time");
     }
-}
-
-/// A panic on any thread is a bug, and half a coordinator is worse than none.
-fn abort_on_panic() {
-    std::panic::set_hook(Box::new(|panic| {
-        error!(%panic, backtrace = %std::backtrace::Backtrace::capture(), "bug");
-        eprintln!("millgrid-coordinator: bug: {panic}");
-        std::process::abort();
-    }));
 }

@@ -1,4 +1,4 @@
-//! The profiles that ship optimise every crate alike.
+//! The profiles that ship optimise every crate alike, and have no debug assertions.
 
 use anyhow::Context;
 use toml::{Table, Value};
@@ -43,6 +43,11 @@ fn problems(file: &Table) -> Vec<String> {
                 "the profile `{name}` has another `opt-level` than 3"
             ));
         }
+        if setting("debug-assertions").is_some_and(|on| on.as_bool() != Some(false)) {
+            problems.push(format!(
+                "the profile `{name}` has debug assertions, which enable the tests' planted panics"
+            ));
+        }
         if setting("package").is_some() {
             problems.push(format!("the profile `{name}` has per-package overrides"));
         }
@@ -77,6 +82,7 @@ mod tests {
                 0,
             ),
             ("Cargo.toml", "[profile.release]\nopt-level = 0", 1),
+            ("Cargo.toml", "[profile.dist]\ndebug-assertions = true", 1),
             (
                 "Cargo.toml",
                 "[profile.dist]\ninherits = 'release'\nopt-level = 3",

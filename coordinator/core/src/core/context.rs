@@ -14,7 +14,7 @@ use proto::{
     },
     v1::{CoordinatorMessage, coordinator_message::Message},
 };
-use scheduler::{Applied, Code, End, Event, Pool, State};
+use scheduler::{Applied, Code, End, Event, Panic, PanicGuard, Pool, State};
 
 use crate::{
     auth::audit_budget::NoteBudget,
@@ -56,6 +56,7 @@ pub(super) enum Leadership {
 pub(crate) struct Context {
     settings: Settings,
     state: State,
+    panic_guard: PanicGuard,
     applied: u64,
     leadership: Leadership,
     /// Whether this coordinator's replica knows of another leader.
@@ -80,6 +81,7 @@ pub(crate) struct Context {
 impl Context {
     pub(super) fn new(settings: Settings, applied: u64, state: State) -> Self {
         Self {
+            panic_guard: PanicGuard::new(settings.skip_panics_from),
             settings,
             state,
             applied,
@@ -170,6 +172,29 @@ impl Context {
         self.observer.tell(work);
     }
 
+    /// Whether a panic in the next entry would be skipped.
+    pub(crate) fn skips_panics(&self) -> bool {
+        self.panic_guard.skips(self.applied + 1)
+    }
+
+    /// See [`PanicGuard::jobs_to_cancel`]. A panic that may not be skipped unwinds out of the core.
+    pub(crate) fn jobs_to_cancel(&mut self, panic: Panic, reader: impl Fn(&State)) -> Vec<u64> {
+        self.panic_guard
+            .jobs_to_cancel(&self.state, panic, reader)
+            .unwrap_or_else(|panic| panic.resume())
+    }
+
+    /// Reports what was skipped because of panics since the last call, and returns whether there was anything.
+    pub(crate) fn report_skipped(&mut self) -> bool {
+        let reports = self.panic_guard.take_reports();
+        let has_skipped = !reports.is_empty();
+
+        for report in reports {
+            self.emit(Effect::PanicSkipped { report });
+        }
+        has_skipped
+    }
+
     /// Proposes a command behind those that wait.
     ///
     /// A caller's command that is too new for a member, malformed or beyond a limit is refused here and never replicated.
@@ -192,7 +217,7 @@ impl Context {
 
     /// Refuses a command that the rules would reject as invalid. Any other rejection is left to the log.
     fn check_arguments(&self, command: &Command) -> Result<(), Refusal> {
-        let Err(rejection) = self.state.admit(command) else {
+        let Err(rejection) = self.panic_guard.admit(&self.state, command) else {
             return Ok(());
         };
         if rejection.code != Code::InvalidArgument {
@@ -370,9 +395,12 @@ impl Context {
         }
     }
 
-    /// Applies an entry to the replicated state.
+    /// Applies an entry to the replicated state. A panic that may not be skipped unwinds out of the core.
     pub(super) fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
-        let applied = self.state.apply(index, entry);
+        let applied = self
+            .panic_guard
+            .apply(&mut self.state, index, entry)
+            .unwrap_or_else(|panic| panic.resume());
         self.applied = index;
 
         self.count_entry(entry, &applied);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::internal::{
     AssignPublications, Entry, GrantRun, GrantTasks, Preempt, Tick, command::Command,
 };
-use scheduler::{Cursor, Plan};
+use scheduler::{Cursor, PanicGuard, Plan, State};
 
 use crate::{core::context::Context, limits, raft::proposals::Waiter, workers::locality::Caches};
 
@@ -99,7 +99,7 @@ impl Planning {
         }
 
         self.begin();
-        let mut plan = caches.plan(context.state(), heard, &self.cursor, limits::MAX_PLAN_STEPS);
+        let mut plan = self.next_plan(context.state(), heard, caches);
 
         let proposes =
             !plan.grants.is_empty() || !plan.gangs.is_empty() || !plan.publications.is_empty();
@@ -107,6 +107,16 @@ impl Planning {
         self.wake_ms = [self.wake_ms, plan.wake_ms].into_iter().flatten().min();
 
         self.propose_plan(context, plan);
+    }
+
+    /// The plan for a state, from the cursor on.
+    pub(crate) fn next_plan(&self, state: &State, heard: &BTreeSet<u64>, caches: &Caches) -> Plan {
+        let plan = caches.plan(state, heard, &self.cursor, limits::MAX_PLAN_STEPS);
+
+        for run in &plan.grants {
+            state.panic_if_planted(run.job_id, "Plan");
+        }
+        plan
     }
 
     /// Whether the last plan is decided, planning isn't paused, and some session may get grants.
@@ -169,6 +179,11 @@ impl Planning {
         heard: &BTreeSet<u64>,
         caches: &Caches,
     ) {
+        // A command that panics must reach the log, where it is dropped and its caller is told.
+        if context.skips_panics() {
+            return;
+        }
+
         let backlog = context.state().backlog();
         let is_idle = backlog.queued_tasks == 0 && backlog.unended_jobs <= limits::IDLE_JOBS;
         if !is_idle || !self.may_plan(context, heard) {
@@ -186,7 +201,10 @@ impl Planning {
             commands,
         };
         let mut next_state = context.state().clone();
-        next_state.apply(context.applied_index() + 1, &entry);
+        let index = context.applied_index() + 1;
+        if let Err(panic) = PanicGuard::default().apply(&mut next_state, index, &entry) {
+            panic.resume();
+        }
 
         let plan = caches.plan(
             &next_state,

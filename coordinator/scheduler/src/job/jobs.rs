@@ -1,7 +1,10 @@
 //! All jobs by id, in copy-on-write shards that snapshots share. A job that has moved to the history leaves only its
 //! outcome and its location.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use proto::v1::JobState;
 
@@ -26,6 +29,24 @@ pub(crate) struct Jobs {
     tombstone_bytes: u64,
     /// Jobs whose footprint may be out of date; empty between commands.
     changed: Vec<u64>,
+    last_used: LastUsed,
+}
+
+/// The id of the job that was looked up last, or 0: the first suspect after a panic. Readers set it too, so it is an
+/// atomic. Nothing else may depend on it.
+#[derive(Debug, Default)]
+struct LastUsed(AtomicU64);
+
+impl LastUsed {
+    fn set(&self, id: u64) {
+        self.0.store(id, Ordering::Relaxed);
+    }
+}
+
+impl Clone for LastUsed {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
 }
 
 /// The outcome and location of a job that is in the history, or was removed.
@@ -192,7 +213,19 @@ impl Jobs {
     /// The pointer by which clones of the state share a job.
     pub fn shared(&self, id: u64) -> Option<&Arc<Job>> {
         let (shard, position) = self.place_of(id)?;
-        self.shards.get(shard)?.jobs.get(position)?.as_ref()
+        let job = self.shards.get(shard)?.jobs.get(position)?.as_ref()?;
+
+        self.last_used.set(id);
+        Some(job)
+    }
+
+    /// The job that was looked up last, by a reader or for a change.
+    pub fn last_used(&self) -> Option<u64> {
+        Some(self.last_used.0.load(Ordering::Relaxed)).filter(|id| *id > 0)
+    }
+
+    pub fn forget_last_used(&self) {
+        self.last_used.set(0);
     }
 
     pub fn get_mut(&mut self, id: u64) -> Option<&mut Job> {
@@ -221,7 +254,10 @@ impl Jobs {
     fn unshare(&mut self, id: u64) -> Option<&mut Job> {
         let (shard, position) = self.place_of(id)?;
         let shard = Arc::make_mut(self.shards.get_mut(shard)?);
-        shard.jobs.get_mut(position)?.as_mut().map(Arc::make_mut)
+        let job = shard.jobs.get_mut(position)?.as_mut()?;
+
+        self.last_used.set(id);
+        Some(Arc::make_mut(job))
     }
 
     /// The outcome and location of a job that is in the history.

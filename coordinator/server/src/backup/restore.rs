@@ -12,7 +12,7 @@ use coordinator_core::replay;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::v1::Member;
 use replication::{DataDirectory, LogSettings, NewCluster, ReplicaError};
-use scheduler::{HighestIds, Segment, State};
+use scheduler::{HighestIds, Interrupted, Panic, PanicGuard, Segment, State};
 use tonic::transport::ClientTlsConfig;
 
 use self::checks::{Position, Predecessor, newer_backups, refuse_living};
@@ -29,6 +29,7 @@ use crate::{
     config::{Config, InvalidConfigError},
     exit::Exit,
     history::{Expected, Files},
+    panics,
     threads::snapshots,
 };
 
@@ -58,6 +59,9 @@ pub enum RestoreError {
     /// The configuration is invalid.
     #[error(transparent)]
     Configuration(#[from] InvalidConfigError),
+    /// The rules panicked on an entry or a job.
+    #[error("{0}. To go on without its cause, set `{setting}` and run this command again", setting = panics::setting(.0))]
+    Panicked(Panic),
 }
 
 impl RestoreError {
@@ -66,6 +70,7 @@ impl RestoreError {
         match self {
             RestoreError::Disk(failure) => Exit::of(failure),
             RestoreError::Configuration(_) => Exit::Configuration,
+            RestoreError::Panicked(_) => Exit::Panicked,
             RestoreError::Refused(_) | RestoreError::Bucket { .. } => Exit::Failed,
         }
     }
@@ -200,9 +205,12 @@ pub async fn recover(
         .snapshot
         .as_ref()
         .map_or(0, |snapshot| snapshot.index);
+    let mut guard = PanicGuard::new(config.skip_panics_from);
     // Entries that this disk doesn't know to be committed may have been acknowledged all the same.
     for (index, data) in recovered.data_behind(behind) {
-        for (number, segment) in replay(&mut state, index, data).map_err(&unreadable)? {
+        let replayed = panics::catch(|| replay(&mut state, &mut guard, index, data))
+            .map_err(RestoreError::Panicked)?;
+        for (number, segment) in replayed.map_err(&unreadable)? {
             history.store(number, &segment)?;
         }
     }
@@ -239,6 +247,7 @@ pub async fn recover(
             source,
             lost,
             skipped,
+            panics: guard.take_reports(),
             ..RestoreSummary::default()
         },
     )
@@ -418,6 +427,18 @@ fn founding(config: &Config, members: &[Member], index: u64, term: u64) -> NewCl
     }
 }
 
+/// Turns the old grid's state into the new grid's. That ends all running attempts, which may panic as it did there.
+fn reset(
+    state: &mut State,
+    guard: &mut PanicGuard,
+    given: HighestIds,
+) -> Result<Interrupted, Panic> {
+    let wall_ms = clock::wall_ms();
+    let reset = |state: &mut State| state.reset_for_new_grid(wall_ms, given);
+
+    panics::catch(|| guard.change(state, "the end of the old cluster's attempts", reset))?
+}
+
 /// Founds the new cluster on this disk and takes over the claim on S3. All checks come before the takeover.
 async fn begin(
     config: &Config,
@@ -425,7 +446,7 @@ async fn begin(
     directory: DataDirectory,
     mut state: State,
     founding: NewCluster,
-    begun: RestoreSummary,
+    mut begun: RestoreSummary,
 ) -> Result<RestoreSummary, RestoreError> {
     let bucket = Bucket::new(config, TimeoutProfile::Background);
     let failed = |trouble| RestoreError::Bucket {
@@ -450,7 +471,10 @@ async fn begin(
     let (jobs, sessions) =
         present.map_or((0, 0), |present| (present.first_job, present.first_session));
     let last_ms = state.wall_ms();
-    let interrupted = state.reset_for_new_grid(clock::wall_ms(), HighestIds { jobs, sessions });
+    let mut guard = PanicGuard::new(config.skip_panics_from);
+    let interrupted = reset(&mut state, &mut guard, HighestIds { jobs, sessions })
+        .map_err(RestoreError::Panicked)?;
+    begun.panics.extend(guard.take_reports());
     directory.prepare(&founding, snapshots::encode(&state))?;
     let given = state.given();
     let claim = Claim::new(&founding.cluster_id, std::slice::from_ref(&founding.first));

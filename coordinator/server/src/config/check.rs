@@ -224,6 +224,7 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
         secrets_dir: keys.secrets_dir,
         cloudwatch_grid: cloudwatch_grid(keys.cloudwatch_grid)?,
         newest_rules: newest_rules("newest_rules", keys.newest_rules.unwrap_or(NEWEST_RULES))?,
+        skip_panics_from: keys.skip_panics_from,
         log: match EnvFilter::try_new(&keys.log) {
             Ok(_) => keys.log,
             Err(_) => {

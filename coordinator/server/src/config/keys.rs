@@ -274,6 +274,10 @@ pub struct Keys {
     /// Stay at this rules version, so that a downgrade remains possible [default: the newest].
     #[arg(long, value_name = "N")]
     pub newest_rules: Option<u32>,
+    /// After exit code 75: from this log index on, drop a command that panics, or set the job at fault aside. Set it on
+    /// every coordinator.
+    #[arg(long, value_name = "INDEX")]
+    pub skip_panics_from: Option<u64>,
     /// Log filter, e.g. info or coordinator=debug.
     #[arg(long, value_name = "FILTER", default_value = "info")]
     pub log: String,

@@ -22,6 +22,7 @@ use crate::{
     cluster::active_lease::ActiveLease,
     exit::{Ending, Exit},
     insights::Insights,
+    panics,
     telemetry::{metrics::Metrics, outbox::Destination},
     threads::{
         activity::CoreActivity,
@@ -98,7 +99,7 @@ pub fn start(mut parts: Parts) -> std::io::Result<JoinHandle<()>> {
 
     super::spawn("core", move || {
         parts.duty.board.enter();
-        let thread = Thread {
+        let mut thread = Thread {
             parts,
             status_requests: Vec::new(),
             gone: Vec::new(),
@@ -106,7 +107,16 @@ pub fn start(mut parts: Parts) -> std::io::Result<JoinHandle<()>> {
             pauses: Pauses::default(),
             logged_clock: ClockStatus::default(),
         };
-        thread.run();
+
+        // The thread's channels stay open until the exit status is set, or another thread could set its own first.
+        if let Err(panic) = panics::catch(|| thread.run()) {
+            error!(
+                "{panic}. Start this coordinator again. If this stops all coordinators, or one leader after the other, \
+                 set `{}` on all of them and restart them; see \"When a bug stops every coordinator\" in the manual",
+                panics::setting(&panic)
+            );
+            thread.parts.ending.end(Exit::Panicked);
+        }
     })
 }
 
@@ -139,7 +149,7 @@ struct ClockStatus {
 
 impl Thread {
     /// Runs rounds until the inbox is closed or the core halts. A round takes all waiting messages, and flushes once.
-    fn run(mut self) {
+    fn run(&mut self) {
         let mut messages = Vec::new();
         let mut next_tick = Instant::now() + TICK;
         let mut clients_read_at = Instant::now();
@@ -350,6 +360,7 @@ impl Thread {
             Effect::DeclarationRefused { pool, reason } => {
                 error!(pool, reason, "a pool's declaration is refused")
             }
+            Effect::PanicSkipped { report } => error!("skipped a panic: {report}"),
             // The records are dropped if the disk is too slow; the other members have them.
             Effect::Audit(audited) => drop(self.parts.audit.try_send(audited)),
             Effect::Split { index: Some(index) } => error!(

@@ -20,6 +20,8 @@ pub struct RestoreSummary {
     pub(super) segments: usize,
     /// URLs of backups with writes that the new cluster lacks.
     pub(super) skipped: Vec<String>,
+    /// What was dropped or set aside because of panics.
+    pub(super) panics: Vec<String>,
     pub(super) awaited: Vec<String>,
     pub(super) first: String,
 }
@@ -63,6 +65,9 @@ impl fmt::Display for RestoreSummary {
                 f,
                 "  lost segments of the history: {missing} of {segments}; their jobs can't be shown"
             )?;
+        }
+        for report in &self.panics {
+            writeln!(f, "warning: skipped a panic: {report}")?;
         }
         for url in &self.skipped {
             writeln!(f, "warning: {url} has writes that this cluster lacks")?;

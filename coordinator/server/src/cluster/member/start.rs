@@ -99,6 +99,9 @@ pub(super) fn start(
         last = recovered.last_index(),
         "disk read"
     );
+    if config.skip_panics_from.is_some() {
+        warn!("`skip_panics_from` is set; remove it from all coordinators before you upgrade them");
+    }
 
     let mut settings = replication::Settings::new(me, random(), random());
     settings.election = config.election;
@@ -124,6 +127,7 @@ pub(super) fn start(
     core_settings.snapshot_commands = config.snapshot_commands;
     core_settings.snapshot_bytes = config.snapshot_bytes;
     core_settings.newest_rules = config.newest_rules;
+    core_settings.skip_panics_from = config.skip_panics_from;
     core_settings.memory_bytes = config.memory_bytes;
     core_settings.sends_ends = config.sends_ends();
     core_settings.accounting = config.accounting.is_some();
