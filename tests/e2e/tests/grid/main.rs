@@ -55,6 +55,7 @@ mod needs;
 mod nodes;
 mod operations;
 mod outages;
+mod panics;
 mod partitions;
 mod pools;
 mod preemption;
