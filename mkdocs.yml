@@ -134,6 +134,7 @@ nav:
       - operate/coordinators.md
       - operate/upgrades.md
       - operate/backup.md
+      - operate/panics.md
       - operate/certificates.md
       - operate/troubleshooting.md
   - Reference:
