@@ -130,6 +130,20 @@ impl State {
     /// # Panics
     /// When the index doesn't rise, or a command is absent, which strict decoding excludes.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
+        self.apply_with(index, entry, |transition| {
+            commands_of(entry)
+                .map(|command| transition.obey(command))
+                .collect()
+        })
+    }
+
+    /// Applies an entry whose commands `obey_all` carries out.
+    pub(crate) fn apply_with(
+        &mut self,
+        index: u64,
+        entry: &Entry,
+        obey_all: impl FnOnce(&mut Transition<'_>) -> Vec<Result<Outcome, Rejection>>,
+    ) -> Applied {
         assert!(
             index > self.index,
             "entry {index} was applied before: the state is at {}",
@@ -144,16 +158,8 @@ impl State {
             self.wall_ms.max(entry.wall_ms)
         };
         let mut transition = Transition::new(self);
-        let mut marked = false;
-        let mut outcomes = Vec::with_capacity(entry.commands.len());
-        for command in &entry.commands {
-            let command = command
-                .command
-                .as_ref()
-                .expect("an entry without a command is not decoded");
-            marked |= matches!(command, command::Command::Mark(_));
-            outcomes.push(transition.obey(command));
-        }
+        let marked = commands_of(entry).any(|command| matches!(command, command::Command::Mark(_)));
+        let outcomes = obey_all(&mut transition);
         let applied = Applied {
             outcomes,
             events: transition.finish(),
@@ -239,4 +245,14 @@ impl State {
         let command = command.command.as_ref()?;
         self.answered_before(command).ok()?
     }
+}
+
+/// An entry's commands, in order.
+pub(crate) fn commands_of(entry: &Entry) -> impl Iterator<Item = &command::Command> {
+    entry.commands.iter().map(|command| {
+        command
+            .command
+            .as_ref()
+            .expect("an entry without a command is not decoded")
+    })
 }

@@ -22,6 +22,7 @@ mod inspection;
 mod old_workers;
 mod one_caller;
 mod outboxes;
+mod panics;
 mod pool_choice;
 mod pool_launches;
 mod pool_prices;
