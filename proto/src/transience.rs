@@ -148,6 +148,7 @@ impl ErrorReason {
             | Self::QueueNotEmpty
             | Self::QueueNotFound
             | Self::QuotaNotFound
+            | Self::TooManyInvitations
             | Self::TooManyLicenses
             | Self::TooManyQueues
             | Self::TooManyQuotas

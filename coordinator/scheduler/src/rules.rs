@@ -23,7 +23,7 @@
 //!   Revisions of jobs, the grid's place for results, budgets, cost limits, job definitions and sequential arrays.
 //!   Outboxes for accounting and webhooks.
 //! - **10**: results that name their attempt, one admission for all runnable work, outboxes that keep every end, reservations
-//!   under shared limits, an allowance for children beyond a budget, and ways past an entry that panics.
+//!   under shared limits, an allowance for children beyond a budget, and commands' own exit codes.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
