@@ -4,7 +4,7 @@ use prost::DecodeError;
 
 use crate::{
     limits,
-    v1::{Manifest, ManifestEntry, OutputObject, Published, StoredManifest},
+    v1::{Manifest, ManifestEntry, OutputObject, Published, ResultFile, StoredManifest},
 };
 
 /// The objects that a stored manifest lists. The caller must have verified `manifest` and `etags` against their hashes;
@@ -28,8 +28,26 @@ pub fn objects(
         url: format!("s3://{}/{}", entry.bucket, entry.key),
         size: entry.size,
         etag: etags.next().unwrap_or_default(),
+        revision: stored.revision,
+        superseded: stored.superseded,
     };
     Ok(manifest.entries.into_iter().map(object).collect())
+}
+
+impl From<OutputObject> for ResultFile {
+    fn from(object: OutputObject) -> Self {
+        Self {
+            index: object.index,
+            attempt: object.attempt,
+            path: object.path,
+            url: object.url,
+            size: object.size,
+            etag: object.etag,
+            revision: object.revision,
+            superseded: object.superseded,
+            ..Self::default()
+        }
+    }
 }
 
 /// A hash of an object's bucket and key. It is part of the rules, so it must never change.

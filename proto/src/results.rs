@@ -21,3 +21,13 @@ pub fn job_prefix(
 ) -> String {
     format!("{}{cluster_id}/{job}/", owner_prefix(area, owner))
 }
+
+/// The key, below one job's prefix, of the copy that is made of a published object before a later attempt overwrites it.
+/// It names one version of the object, so a copy can never pass for another.
+pub fn copy_key(url: &str, etag: &str) -> String {
+    let version = format!("{} {url}", etag.trim_matches('"'));
+    format!(
+        "superseded/{}",
+        &blake3::hash(version.as_bytes()).to_hex()[..32]
+    )
+}

@@ -8,7 +8,7 @@ use proto::{
     ranges::Effort,
     v1,
 };
-use scheduler::{Holdings, JobFilter, State, Visibility};
+use scheduler::{Holdings, JobFilter, State, TaskOutputs, Visibility};
 
 use crate::{
     auth::authorization::{Action, Rights},
@@ -203,9 +203,11 @@ pub(crate) fn job_with_spec(
             .iter_mut()
             .flat_map(|nodes| nodes.env.values_mut())
             .for_each(String::clear);
-        spec.archives
-            .iter_mut()
-            .for_each(|archive| archive.hash.clear());
+        for archive in &mut spec.archives {
+            archive.hash.clear();
+            archive.git_commit.clear();
+            archive.git_dirty = false;
+        }
         spec.image.iter_mut().for_each(|image| image.secret.clear());
     }
     job.parent = job.spec.as_mut().and_then(|spec| spec.parent.take());
@@ -511,61 +513,91 @@ pub(crate) fn list_outputs(
     let selection = select(request.job_id, ranges, &request.ranges)?;
     let from = page_start(&request.page_token)?.unwrap_or(0);
     let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
-    let succeeded = [v1::TaskState::Succeeded];
+    let states: &[v1::TaskState] = match request.revision {
+        Some(revision) => {
+            check_revision(state, request.job_id, revision)?;
+            &[]
+        }
+        None => &[v1::TaskState::Succeeded],
+    };
     let (ordinals, next) = state
-        .ordinals(request.job_id, &selection, &succeeded, from, limit)
+        .ordinals(request.job_id, &selection, states, from, limit)
         .ok_or_else(missing)?;
-    let mut objects = Vec::new();
-    let mut stored = Vec::new();
+
+    let mut page = v1::ListOutputsResponse {
+        next_page_token: token(next),
+        ..v1::ListOutputsResponse::default()
+    };
     for ordinal in ordinals {
-        let Some((attempt, manifest, etags)) = state.published(request.job_id, ordinal) else {
+        let outputs = match request.revision {
+            Some(revision) => state.outputs_of_revision(request.job_id, ordinal, revision),
+            None => state.result(request.job_id, ordinal),
+        };
+        let Some(outputs) = outputs else {
             continue;
         };
+
         let index = state.index_of(request.job_id, ordinal).unwrap_or_default();
-        if !manifest.hash.is_empty() {
-            stored.push(stored_manifest(
-                index,
-                attempt,
-                &manifest,
-                &etags,
-                &context.settings().grid_prefix,
-            ));
-            continue;
-        }
-        for (position, entry) in manifest.entries.into_iter().enumerate() {
-            objects.push(v1::OutputObject {
-                index,
-                attempt,
-                path: entry.path,
-                url: format!("s3://{}/{}", entry.bucket, entry.key),
-                size: entry.size,
-                etag: etags.get(position).cloned().unwrap_or_default(),
-            });
+        if outputs.manifest.hash.is_empty() {
+            page.objects.extend(inline_objects(index, outputs));
+        } else {
+            let grid_prefix = &context.settings().grid_prefix;
+            page.stored
+                .push(stored_manifest(index, &outputs, grid_prefix));
         }
     }
-    Ok(Response::ListOutputs(v1::ListOutputsResponse {
-        objects,
-        next_page_token: token(next),
-        stored,
-    }))
+    Ok(Response::ListOutputs(page))
+}
+
+fn check_revision(state: &State, job: u64, revision: u32) -> Result<(), Refusal> {
+    let newest = state.current_revision(job);
+    if revision <= newest {
+        return Ok(());
+    }
+
+    let message = format!("job {job} has no revision {revision}; its newest is {newest}");
+    let hint = format!("`millgrid show {job}` lists its revisions");
+    Err(refusal::not_found("revision", message, &hint))
+}
+
+/// The objects of a task whose manifest is in the state.
+fn inline_objects(index: u64, outputs: TaskOutputs) -> impl Iterator<Item = v1::OutputObject> {
+    let TaskOutputs {
+        attempt,
+        revision,
+        is_superseded,
+        manifest,
+        etags,
+    } = outputs;
+    let mut etags = etags.into_iter();
+
+    manifest
+        .entries
+        .into_iter()
+        .map(move |entry| v1::OutputObject {
+            index,
+            attempt,
+            url: format!("s3://{}/{}", entry.bucket, entry.key),
+            path: entry.path,
+            size: entry.size,
+            etag: etags.next().unwrap_or_default(),
+            revision,
+            superseded: is_superseded,
+        })
 }
 
 /// The location of a task's manifest, and the ETags of the objects in it.
-fn stored_manifest(
-    index: u64,
-    attempt: u32,
-    manifest: &v1::Manifest,
-    etags: &[String],
-    grid_prefix: &str,
-) -> v1::StoredManifest {
+fn stored_manifest(index: u64, outputs: &TaskOutputs, grid_prefix: &str) -> v1::StoredManifest {
+    let manifest = &outputs.manifest;
     let url = |hash: &blake3::Hash| format!("{grid_prefix}manifests/{}", hash.to_hex());
     let hash = blake3::Hash::from_slice(&manifest.hash).ok();
-    let etags_hash = etags
+    let etags_hash = outputs
+        .etags
         .first()
         .and_then(|text| blake3::Hash::from_hex(text).ok());
     v1::StoredManifest {
         index,
-        attempt,
+        attempt: outputs.attempt,
         entry_count: manifest.entry_count,
         url: hash.as_ref().map(url).unwrap_or_default(),
         hash: manifest.hash.clone(),
@@ -573,6 +605,8 @@ fn stored_manifest(
         etags_hash: etags_hash
             .map(|hash| Bytes::copy_from_slice(hash.as_bytes()))
             .unwrap_or_default(),
+        revision: outputs.revision,
+        superseded: outputs.is_superseded,
     }
 }
 

@@ -36,6 +36,7 @@ fn job() -> JobSpec {
         size: 1,
         path: ".".to_owned(),
         format: ArchiveFormat::Tar.into(),
+        ..Archive::default()
     };
     JobSpec {
         archives: vec![project],

@@ -172,6 +172,7 @@ fn a_change_is_the_owners_and_is_checked_like_a_submit() {
         size: 1,
         path: ".".to_owned(),
         format: v1::ArchiveFormat::Tar.into(),
+        ..v1::Archive::default()
     };
     let project = JobChange {
         project: Some(archive.clone()),

@@ -42,11 +42,17 @@ impl Transition<'_> {
             return false;
         };
 
-        let published = Published {
+        let mut published = Published {
             attempt: key.attempt,
             manifest: manifest_to_keep(publication.manifest),
             etags: etags.to_vec(),
+            ..Published::default()
         };
+        if self.state.has(Feature::AttemptResults) {
+            published.revision = Some(publication.fact.revision);
+            published.published_ms = Some(self.state.wall_ms);
+            self.state.keep_superseded_outputs(key, &mut published);
+        }
         self.state.store_published_outputs(key, published);
 
         // The task has ended only now that its outputs are visible.
@@ -178,6 +184,34 @@ impl State {
             detail,
             retryable: true,
         })
+    }
+
+    /// Adds the task's publications under earlier revisions to a new one.
+    fn keep_superseded_outputs(&mut self, key: &AttemptKey, published: &mut Published) {
+        let job = self.attempt_job_mut(key);
+        if let Some(mut former) = job.last_published(key.ordinal) {
+            former.revision = job.revision_of_outputs(key.ordinal, &former);
+            published.supersede(former);
+        }
+    }
+
+    /// Stops counting a task as reused once a later attempt of it has ended.
+    pub(super) fn withdraw_reuse(&mut self, key: &AttemptKey) {
+        if !self.has(Feature::AttemptResults) {
+            return;
+        }
+        let extra = self.attempt_job_mut(key).extra.as_deref_mut();
+        let Some(extra) = extra.filter(|extra| extra.reused_tasks > 0) else {
+            return;
+        };
+        let published = extra.outputs.get(key.ordinal);
+        let Some(mut published) = published.filter(|one| one.manifest.reused_job_id != 0) else {
+            return;
+        };
+
+        count_reuse(extra, Some(&published.manifest), &Manifest::default());
+        published.manifest.reused_job_id = 0;
+        extra.outputs.insert(key.ordinal, published);
     }
 
     /// Stores a task's outputs in place of any earlier ones, and updates its job's counts of overwritten and reused ones.

@@ -141,9 +141,10 @@ fn remarks_on_outputs(id: u64, job: &Job) -> String {
         );
     }
     let mut outputs = extra.outputs.iter_from(0).take(MAX_SCANNED_OUTPUTS);
-    if let Some((ordinal, run)) =
-        outputs.find(|(_, published)| !published.manifest.not_reused.is_empty())
-    {
+    let not_reused = outputs.find(|(ordinal, published)| {
+        !published.manifest.not_reused.is_empty() && job.is_result(*ordinal, published)
+    });
+    if let Some((ordinal, run)) = not_reused {
         remarks += &format!(
             "; task {} was not reused: {}",
             name(ordinal),

@@ -14,14 +14,75 @@ use crate::retention::memory::allocated;
 
 /// Tasks in a block. A publication copies its block.
 const BLOCK: u32 = 16;
+/// The most bytes that the earlier publications of one task take. The oldest are forgotten first.
+const MAX_EARLIER_BYTES: usize = 64 << 10;
 
 /// The outputs that an accepted attempt published on S3.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Published {
     pub attempt: u32,
     /// The manifest, without upload ids and parts, which mean nothing any more.
     pub manifest: Manifest,
     pub etags: Vec<String>,
+    /// The attempt's revision, present from [`crate::Feature::AttemptResults`] on.
+    pub revision: Option<u32>,
+    /// The wall clock of the entry that recorded the publication, present likewise.
+    pub published_ms: Option<i64>,
+    /// The task's last publication under each earlier revision, oldest first. These have no earlier ones themselves.
+    pub earlier: Vec<Published>,
+}
+
+impl Published {
+    /// Takes over the publications that this one supersedes, except one of its own revision.
+    pub fn supersede(&mut self, mut former: Self) {
+        let mut earlier = std::mem::take(&mut former.earlier);
+        earlier.push(former);
+        earlier.retain(|one| one.revision.is_some() && one.revision != self.revision);
+
+        let mut bytes = 0;
+        let fitting = earlier
+            .iter()
+            .rev()
+            .take_while(|one| {
+                bytes += one.bytes();
+                bytes <= MAX_EARLIER_BYTES
+            })
+            .count();
+        self.earlier = earlier.split_off(earlier.len() - fitting);
+    }
+
+    /// The stored form, for the task with this ordinal.
+    pub fn into_message(self, ordinal: u32) -> state_tasks::Published {
+        let earlier = self.earlier.into_iter().map(|one| one.into_message(0));
+        state_tasks::Published {
+            ordinal,
+            attempt: self.attempt,
+            manifest: Some(self.manifest),
+            etags: self.etags,
+            revision: self.revision,
+            published_ms: self.published_ms,
+            earlier: earlier.collect(),
+        }
+    }
+
+    /// The bytes of the manifest and the ETags. This is part of the rules, so it must never change.
+    fn bytes(&self) -> usize {
+        let etags_bytes: usize = self.etags.iter().map(String::len).sum();
+        self.manifest.encoded_len() + etags_bytes
+    }
+}
+
+impl From<state_tasks::Published> for Published {
+    fn from(message: state_tasks::Published) -> Self {
+        Self {
+            attempt: message.attempt,
+            manifest: message.manifest.unwrap_or_default(),
+            etags: message.etags,
+            revision: message.revision,
+            published_ms: message.published_ms,
+            earlier: message.earlier.into_iter().map(Self::from).collect(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -56,21 +117,8 @@ impl Outputs {
     }
 
     /// Sets or replaces a task's outputs.
-    pub fn insert(
-        &mut self,
-        ordinal: u32,
-        Published {
-            attempt,
-            manifest,
-            etags,
-        }: Published,
-    ) {
-        let message = state_tasks::Published {
-            ordinal: 0,
-            attempt,
-            manifest: Some(manifest),
-            etags,
-        };
+    pub fn insert(&mut self, ordinal: u32, published: Published) {
+        let message = published.into_message(0);
         self.insert_encoded(ordinal / BLOCK, ordinal % BLOCK, &message.encode_to_vec());
     }
 
@@ -124,10 +172,39 @@ fn entries(mut block: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 }
 
 fn decode(message: &[u8]) -> Published {
-    let message = state_tasks::Published::decode(message).expect("this module encoded it");
-    Published {
-        attempt: message.attempt,
-        manifest: message.manifest.unwrap_or_default(),
-        etags: message.etags,
+    state_tasks::Published::decode(message)
+        .expect("this module encoded it")
+        .into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The attempts that remain, oldest first, after publications of these revisions with an ETag of so many bytes each.
+    fn kept(revisions: &[u32], bytes: usize) -> Vec<u32> {
+        let mut outputs = Outputs::default();
+        for (attempt, revision) in (1..).zip(revisions) {
+            let mut published = Published {
+                attempt,
+                etags: vec!["e".repeat(bytes)],
+                revision: Some(*revision),
+                ..Published::default()
+            };
+            if let Some(former) = outputs.get(0) {
+                published.supersede(former);
+            }
+            outputs.insert(0, published);
+        }
+
+        let last = outputs.get(0).expect("it was inserted");
+        let all = last.earlier.iter().chain([&last]);
+        all.map(|one| one.attempt).collect()
+    }
+
+    #[test]
+    fn a_task_keeps_its_last_publication_of_each_revision_within_a_limit() {
+        assert_eq!(kept(&[0, 0, 1, 1, 3], 1), [2, 4, 5]);
+        assert_eq!(kept(&[0, 1, 2, 3, 4], MAX_EARLIER_BYTES / 2), [3, 4, 5]);
     }
 }

@@ -11,7 +11,7 @@ use proto::{
     v1::{self, AttemptKey, Cause, Manifest, TaskState},
 };
 
-use super::{LogLocation, timestamp};
+use super::{LogLocation, results::superseded_revisions, timestamp};
 use crate::{
     State,
     job::{EndedAttempt, Job, Lease, Phase, Publication, Record, Span, TaskPhase},
@@ -89,7 +89,8 @@ impl State {
         Some((page, None))
     }
 
-    /// The publication of a task's accepted attempt: its number, the manifest and the ETags.
+    /// A task's last publication: its attempt, the manifest and the ETags. Users get [`Self::result`] instead, because a
+    /// retry may have superseded it.
     pub fn published(&self, job: u64, ordinal: u32) -> Option<(u32, Manifest, Vec<String>)> {
         let published = self.jobs.get(job)?.extra.as_deref()?.outputs.get(ordinal)?;
         Some((published.attempt, published.manifest, published.etags))
@@ -186,6 +187,7 @@ impl State {
             state: state_of(job, ordinal) as i32,
             attempt: job.attempt_of(ordinal),
             create_time: Some(timestamp(job.created_ms)),
+            superseded_revisions: superseded_revisions(job, ordinal),
             ..v1::Task::default()
         };
         let record = job.records.get(&ordinal);
@@ -270,6 +272,11 @@ impl State {
                     let more = if task.detail.is_empty() { "" } else { "; " };
                     task.detail = format!("not reused: {why}{more}{}", task.detail);
                 }
+                if let Some(count @ 1..) = outputs.map(|outputs| outputs.manifest.unwritten_count) {
+                    let more = if task.detail.is_empty() { "" } else { "; " };
+                    task.detail += &format!("{more}{}", describe_unwritten(count));
+                }
+                task.reused_job_id = outputs.map_or(0, |outputs| outputs.manifest.reused_job_id);
                 task.worker = attempt.worker;
                 task.start_time = attempt.start_time;
                 task.end_time = attempt.end_time;
@@ -376,6 +383,11 @@ impl State {
             ..self.attempt_of(&publication.fact)
         }
     }
+}
+
+fn describe_unwritten(count: u32) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("left out {count} shipped or staged file{plural} that it didn't write")
 }
 
 /// The ordinals of all spans from `from` on, ascending even if the spans interleave.

@@ -13,6 +13,7 @@ use proto::{
     internal::{
         AllowDeleteResultsRequest, FindResultsRequest, ResultPlace, call_request, call_response,
     },
+    results::copy_key,
     v1::{
         DeleteResultsRequest, DeleteResultsResponse, Folders, ListResultsRequest,
         ListResultsResponse, ResultFile,
@@ -39,6 +40,12 @@ impl Frontend {
         request: Request<ListResultsRequest>,
     ) -> Result<Response<ListResultsResponse>, Status> {
         let (_, extensions, asked) = request.into_parts();
+        if asked.failed && (asked.revision.is_some() || asked.copies) {
+            let message = "the files of failed attempts have neither a revision nor copies";
+            let hint = "ask for `failed` without `revision` and `copies`";
+            return Err(status::invalid("failed", message, hint));
+        }
+
         let find = FindResultsRequest {
             job_id: asked.job_id,
             ranges: asked.ranges.clone(),
@@ -46,27 +53,46 @@ impl Frontend {
         let place = self
             .place(&extensions, call_request::Request::FindResults(find))
             .await?;
+
         let own = &self.member.bucket;
         let mut page = match asked.failed {
             true => pages::failed(own, &place.failed, &asked).await?,
             false => pages::published(self, &extensions, &place, &asked).await?,
         };
-        if let Some(folder) = if asked.failed {
-            Some(&*place.failed)
-        } else {
-            below_grid(&place)
-        } {
-            sign(own, folder, &mut page.files).await?;
-        } else if !place.published.is_empty() && !page.files.is_empty() {
-            match self.owners_place(&place).await {
-                Ok(bucket) => sign(&bucket, "", &mut page.files).await?,
-                // Without a `data_role`, coordinators need no access to users' data: the caller uses its own.
-                Err(_) if self.broker.is_none() => {}
-                Err(refused) => return Err(refused),
-            }
+        if asked.copies {
+            name_copies(own, &place, &mut page.files);
         }
+
+        if !place.failed.is_empty() && (asked.failed || asked.copies) {
+            sign(own, &place.failed, &mut page.files).await?;
+        }
+        if !asked.failed {
+            self.sign_published(&place, &mut page.files).await?;
+        }
+
         let bytes = page.encoded_len();
         weighed(&extensions, page, bytes)
+    }
+
+    /// Adds a download URL to each file and copy that is in the job's place for results.
+    async fn sign_published(
+        &self,
+        place: &ResultPlace,
+        files: &mut [ResultFile],
+    ) -> Result<(), Status> {
+        if let Some(folder) = below_grid(place) {
+            return sign(&self.member.bucket, folder, files).await;
+        }
+        if place.published.is_empty() || files.is_empty() {
+            return Ok(());
+        }
+
+        match self.owners_place(place).await {
+            Ok(bucket) => sign(&bucket, "", files).await,
+            // Without a `data_role`, coordinators need no access to users' data: the caller uses its own.
+            Err(_) if self.broker.is_none() => Ok(()),
+            Err(refused) => Err(refused),
+        }
     }
 
     pub(super) async fn delete_results(
@@ -138,17 +164,33 @@ fn only(url: String) -> Folders {
     }
 }
 
-/// Adds a download URL to each file that is inside the folder.
+/// Names the copy of each file: in the job's place for results if the file is there, and else among its failed files.
+fn name_copies(own: &Bucket, place: &ResultPlace, files: &mut [ResultFile]) {
+    for file in files.iter_mut().filter(|file| !file.etag.is_empty()) {
+        let key = copy_key(&file.url, &file.etag);
+        if !place.published.is_empty() && file.url.starts_with(&place.published) {
+            file.copy_url = format!("{}{key}", place.published);
+        } else if !place.failed.is_empty() {
+            file.copy_url = own.url(&format!("{}{key}", place.failed));
+        }
+    }
+}
+
+/// Adds a download URL to each file and copy that is inside the folder.
 async fn sign(bucket: &Bucket, folder: &str, files: &mut [ResultFile]) -> Result<(), Status> {
     let place = only(bucket.url(folder));
     let root = bucket.url("");
     for file in files {
-        if let Some(key) = file
-            .url
-            .strip_prefix(&root)
-            .filter(|_| place.allow(Use::Read, &file.url))
-        {
-            file.download_url = bucket
+        for (url, download_url) in [
+            (&file.url, &mut file.download_url),
+            (&file.copy_url, &mut file.copy_download_url),
+        ] {
+            let key = url.strip_prefix(&root);
+            let Some(key) = key.filter(|_| place.allow(Use::Read, url)) else {
+                continue;
+            };
+
+            *download_url = bucket
                 .presign_download(key, URL_LIFETIME)
                 .await
                 .map_err(store_error)?;

@@ -184,7 +184,7 @@ async fn count_outputs(client: &mut Jobs, job_id: u64) -> anyhow::Result<u64> {
             job_id,
             page_size: 1_000,
             page_token,
-            ranges: Vec::new(),
+            ..ListOutputsRequest::default()
         };
         let page = client
             .list_outputs(request)

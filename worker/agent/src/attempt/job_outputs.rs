@@ -100,6 +100,7 @@ async fn list(
             .collect(),
         page_size: 0,
         page_token: String::new(),
+        revision: None,
     };
     loop {
         let response = grid.call(|channel| {

@@ -50,6 +50,7 @@ pub(super) async fn published(
         ranges,
         page_size,
         page_token,
+        revision: asked.revision,
     };
     let mut page = loop {
         let answer = front
@@ -84,23 +85,11 @@ pub(super) async fn published(
         (token.to_owned(), offset)
     });
     let mut rest = page.objects.into_iter().skip(offset);
-    let file = |OutputObject {
-                    index,
-                    attempt,
-                    path,
-                    url,
-                    size,
-                    etag,
-                }| ResultFile {
-        index,
-        attempt,
-        path,
-        url,
-        size,
-        etag,
-        download_url: String::new(),
-    };
-    let files = rest.by_ref().take(MAX_FILES).map(file).collect();
+    let files = rest
+        .by_ref()
+        .take(MAX_FILES)
+        .map(ResultFile::from)
+        .collect();
     if let Some(next) = rest.next() {
         next_page_token += &format!(":{}:{}", next.index, offset + MAX_FILES);
     }
@@ -148,7 +137,7 @@ pub(super) async fn failed(
             url: bucket.url(&format!("{folder}{name}")),
             size: object.size,
             etag: object.tag,
-            download_url: String::new(),
+            ..ResultFile::default()
         })
     };
     Ok(ListResultsResponse {
