@@ -16,7 +16,7 @@ use crate::{
     auth::authorization::{Action, Permission, Rights},
     calls::CallOrigin,
     core::context::Context,
-    jobs::{archives, rate_limit::SubmitRateLimiter, steps, submission},
+    jobs::{archives, rate_limit::SubmitRateLimiter, sources, steps, submission},
     limits,
     raft::{consistency::ConsistencyChecker, proposals::Waiter},
     refusal::{self, invalid},
@@ -373,6 +373,19 @@ pub(crate) fn remove(
     asked: v1::RemoveJobRequest,
 ) -> Result<(), Refusal> {
     let job_id = asked.job_id;
+
+    // A removal deletes the job's results. The owner of a job in the history isn't known here, but is usually the caller.
+    let state = context.state();
+    match state.whose(job_id) {
+        Some((owner, _)) if state.job_has_ended(job_id) => {
+            sources::check_unread(state, owner, job_id)?;
+        }
+        None if state.gone(job_id).is_some() => {
+            sources::check_unread(state, &origin.caller.name, job_id)?;
+        }
+        Some(_) | None => {}
+    }
+
     // Without this marker, the content would equal that of a cancel or a retry.
     let content = v1::RemoveJobRequest {
         request_id: "remove".to_owned(),

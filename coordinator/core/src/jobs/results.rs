@@ -15,7 +15,7 @@ use crate::{
     calls::CallOrigin,
     core::context::Context,
     history::History,
-    jobs::requests::select,
+    jobs::{requests::select, sources},
     refusal::{self, Code, refusal},
     settings::Settings,
     workers::specs::Specs,
@@ -53,18 +53,17 @@ pub(crate) fn allow_delete(
         job,
     )?;
     let state = context.state();
-    let in_use = |reason, message: String, user: u64| {
-        let hint = format!("wait for it with `millgrid wait {user}`, or cancel it");
-        Err(refusal(Code::FailedPrecondition, reason, message, &hint))
-    };
     if !state.job_has_ended(job) {
-        return in_use(
+        return Err(refusal(
+            Code::FailedPrecondition,
             ErrorReason::JobNotEnded,
             format!("job {job} has not ended"),
-            job,
-        );
+            &format!("wait for it with `millgrid wait {job}`, or cancel it"),
+        ));
     }
-    // Another owner's job must not keep this owner's quota full.
+    sources::check_unread(state, &place.owner, job)?;
+
+    // A dependent job may also name this one in a row, where an input's whole source is a placeholder.
     let is_own = |other: u64| {
         state
             .whose(other)
@@ -76,11 +75,7 @@ pub(crate) fn allow_delete(
         .take(DEPENDENTS_LOOKED_AT)
         .find(reads)
     {
-        return in_use(
-            ErrorReason::JobNeeded,
-            format!("job {reader} still needs the results of job {job}"),
-            reader,
-        );
+        return Err(sources::still_needed(job, reader));
     }
     audit::note(
         context,

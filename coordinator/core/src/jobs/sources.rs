@@ -1,0 +1,152 @@
+//! The jobs whose results a job reads through `job:` inputs. The rules don't read specs, so no index has them.
+
+use proto::{ErrorReason, internal::Refusal, v1::JobSpec};
+use scheduler::State;
+
+use crate::{
+    jobs::steps,
+    refusal::{Code, refusal},
+};
+
+const SCHEME: &str = "job:";
+/// The most unfinished jobs of an owner, and the most bytes of their specs, that are searched for a reader of results.
+const MAX_SEARCHED_JOBS: usize = 100_000;
+const MAX_SEARCHED_BYTES: usize = 64 << 20;
+
+/// A parsed `job:JOB[.TASK]/PATH`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Source {
+    job: Option<u64>,
+    tasks: SourceTasks,
+    path: String,
+}
+
+/// The tasks of a job whose outputs an input takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SourceTasks {
+    All,
+    One(u64),
+    /// The task with the reader's own index.
+    SameIndex,
+    /// One task, which another placeholder names.
+    Unknown,
+}
+
+impl Source {
+    /// The job, or `None` if a placeholder names it.
+    pub fn job(&self) -> Option<u64> {
+        self.job
+    }
+
+    pub fn tasks(&self) -> SourceTasks {
+        self.tasks
+    }
+
+    /// The path among the outputs, which may have placeholders.
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    fn parse(source: &str) -> Option<Self> {
+        let named = source.strip_prefix(SCHEME)?;
+        let (task, path) = named.split_once('/').unwrap_or((named, ""));
+        let (job, tasks) = match task.split_once('.') {
+            None => (task, SourceTasks::All),
+            Some((job, "{index}")) => (job, SourceTasks::SameIndex),
+            Some((job, index)) => {
+                let tasks = index.parse().map_or(SourceTasks::Unknown, SourceTasks::One);
+                (job, tasks)
+            }
+        };
+
+        let job = if job.contains('{') {
+            None
+        } else {
+            Some(job.parse().ok()?)
+        };
+        Some(Self {
+            job,
+            tasks,
+            path: path.to_owned(),
+        })
+    }
+}
+
+/// The `job:` inputs of a job.
+pub(crate) fn of_job(state: &State, job: u64) -> Vec<Source> {
+    // Searching is much faster than decoding, and most jobs have no such input.
+    let encoded = encoded_spec(state, job);
+    let mut windows = encoded.windows(SCHEME.len());
+    if !windows.any(|window| window == SCHEME.as_bytes()) {
+        return Vec::new();
+    }
+
+    let mut spec = JobSpec::decode(encoded).unwrap_or_default();
+    steps::resolve(&mut spec, job);
+
+    let sources = spec.inputs.iter().map(|input| Source::parse(&input.source));
+    sources.flatten().collect()
+}
+
+/// A job's current spec; empty if the job isn't in the state.
+pub(crate) fn encoded_spec(state: &State, job: u64) -> &[u8] {
+    state
+        .spec_of_revision(job, state.current_revision(job))
+        .unwrap_or_default()
+}
+
+/// Refuses to delete a job's results while an unfinished job of its owner may read them, whether it depends on that job
+/// or not. Another owner's job doesn't count: it must not keep this owner's quota full.
+pub(crate) fn check_unread(state: &State, owner: &str, job: u64) -> Result<(), Refusal> {
+    let may_read = |reader: &u64| {
+        let sources = of_job(state, *reader);
+        sources
+            .iter()
+            .any(|source| source.job.is_none_or(|named| named == job))
+    };
+
+    // A job can only name one that was submitted before it.
+    let mut searched_bytes = 0;
+    let reader = state
+        .open_job_ids_of(owner)
+        .skip_while(|other| *other <= job)
+        .take(MAX_SEARCHED_JOBS)
+        .take_while(|other| {
+            searched_bytes += encoded_spec(state, *other).len();
+            searched_bytes <= MAX_SEARCHED_BYTES
+        })
+        .find(may_read);
+
+    reader.map_or(Ok(()), |reader| Err(still_needed(job, reader)))
+}
+
+/// The refusal to delete results that `reader` still needs.
+pub(crate) fn still_needed(job: u64, reader: u64) -> Refusal {
+    refusal(
+        Code::FailedPrecondition,
+        ErrorReason::JobNeeded,
+        format!("job {reader} still needs the results of job {job}"),
+        &format!("wait for it with `millgrid wait {reader}`, or cancel it"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_names_a_job_and_some_of_its_tasks() {
+        for (text, expected) in [
+            ("job:41/a.b/c", Some((Some(41), SourceTasks::All))),
+            ("job:41.7/", Some((Some(41), SourceTasks::One(7)))),
+            ("job:41.{index}/a", Some((Some(41), SourceTasks::SameIndex))),
+            ("job:41.{row.n}/a", Some((Some(41), SourceTasks::Unknown))),
+            ("job:{line}/a", Some((None, SourceTasks::All))),
+            ("job:x/a", None),
+            ("s3://b/job:41/a", None),
+        ] {
+            let found = Source::parse(text).map(|source| (source.job, source.tasks));
+            assert_eq!(found, expected, "{text}");
+        }
+    }
+}
