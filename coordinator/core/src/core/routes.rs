@@ -18,8 +18,8 @@ use crate::{
     history::{self, History},
     jobs::{
         archives, definitions, inputs::Inputs, insights, inspect, logs::Logs, operations,
-        progress::Progress, queries, rate_limit::SubmitRateLimiter, requests, results, revisions,
-        spending, streams::Streams,
+        out_of_date, progress::Progress, queries, rate_limit::SubmitRateLimiter, requests, results,
+        revisions, spending, streams::Streams,
     },
     messages::CallId,
     pools::Pools,
@@ -218,7 +218,7 @@ calls! {
     ListOutputs(asked)    Owners Read Permission::read(asked.job_id) => queries::list_outputs(context, history, &origin, &asked);
     // Only the leader has the workers' staging reports.
     ExplainJob(asked)     Viewers LeaderRead Permission::see(asked.job_id) =>
-        queries::explain(context, history, (sessions, pools.needs()), &origin, &asked).map(Response::Explanation);
+        out_of_date::explain(context, history, (sessions, pools.needs()), origin, asked);
     // A job that the caller may not see is answered like a missing one.
     InspectJobs(asked)    Clients LeaderRead Permission::AnyRole =>
         inspect::inspect(context, history, (sessions, pools.needs()), &origin, &asked.targets);

@@ -21,6 +21,7 @@ mod insights;
 mod inspection;
 mod old_workers;
 mod one_caller;
+mod out_of_date;
 mod outboxes;
 mod pool_choice;
 mod pool_launches;
