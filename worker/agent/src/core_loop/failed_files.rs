@@ -1,4 +1,4 @@
-//! Keeps the files of failed attempts for `millgrid job fetch --failed`.
+//! Keeps the files of failed and cancelled attempts for `millgrid job fetch --failed`.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl Agent {
             ..
         } = &self.session_record;
         let record = self.records.get(&key).filter(|record| {
-            let is_requeued = cause != Cause::StageOut
+            let is_requeued = !matches!(cause, Cause::StageOut | Cause::Cancelled)
                 && exit_code != 0
                 && exit_code.cast_unsigned() == record.memo.requeue_exit;
             !is_requeued && !record.memo.owner.is_empty() && !grid_prefix.is_empty()

@@ -8,12 +8,13 @@ use super::{Attempt, AttemptState, clip};
 use crate::{Core, Effect, Key, details};
 
 impl Attempt {
-    /// Whether the attempt's files are wanted if it fails. After a stop they are not, except at a time limit or on a node.
+    /// Whether the attempt's files are wanted if it fails. After a stop that lets the task run again they are not,
+    /// except on a node.
     fn wants_failed_files(&self) -> bool {
         if !self.has_outputs {
             return false;
         }
-        self.is_node || matches!(self.kill, None | Some(Cause::TimeLimit))
+        self.is_node || self.kill.is_none_or(spares_files)
     }
 }
 
@@ -68,13 +69,20 @@ impl Core {
     }
 }
 
+/// Whether the files of an attempt that is stopped for this cause are kept: they may be all that is left of its work.
+pub(super) fn spares_files(kill: Cause) -> bool {
+    matches!(kill, Cause::TimeLimit | Cause::Cancelled)
+}
+
 /// Whether an end is a failure after which the task's files are worth keeping.
 fn leaves_files(ended: &Ended) -> bool {
     match ended.cause() {
         Cause::ExitCode => ended.exit_code != 0,
         // After a retryable failure S3 is probably away, and the task runs again anyway.
         Cause::StageOut => !ended.retryable,
-        Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit | Cause::Gang => true,
+        Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit | Cause::Cancelled | Cause::Gang => {
+            true
+        }
         _ => false,
     }
 }

@@ -2,7 +2,9 @@
 
 use proto::v1::{Cause, Kill, Resources, report_item::Item};
 
-use super::{Attempt, AttemptState, ends::end_without_exit, limits::Limit};
+use super::{
+    Attempt, AttemptState, ends::end_without_exit, failed_files::spares_files, limits::Limit,
+};
 use crate::{AttemptError, Core, Effect, Key};
 
 impl Attempt {
@@ -113,7 +115,7 @@ impl Core {
                 }
             }
             AttemptState::KeepingFiles { .. } => {
-                if cause != Cause::TimeLimit {
+                if !spares_files(cause) {
                     self.break_off_keeping(key);
                 }
             }
