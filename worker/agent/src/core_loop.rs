@@ -20,6 +20,7 @@ mod reclaim;
 mod spawn;
 mod startup;
 mod streaming;
+mod superseded;
 mod work;
 
 use std::{

@@ -35,8 +35,10 @@ mod reuse;
 mod select;
 mod shipped;
 mod sparse;
+pub mod staged_files;
 mod stale_uploads;
 pub mod streaming;
+pub mod superseded;
 mod upload;
 mod web;
 

@@ -100,8 +100,7 @@ fn a_project_and_local_inputs_reach_tasks_as_they_were_submitted() {
         .exits(125)
         .complains(&["`lib`", "Is a directory"]);
 
-    let reused =
-        "millgrid submit --wait -o json --reuse --ship . --out 'lib/word=s3://dev/{job}/' -- true";
+    let reused = "millgrid submit --wait -o json --reuse --ship . --out 'copy=s3://dev/{job}/' -- cp lib/word copy";
     let reused =
         |before: &str| shell(&format!("{before}; {reused}")).ok().json()["reused"].is_object();
     assert_eq!(
@@ -234,6 +233,7 @@ async fn an_archive_belongs_to_its_owner_and_is_checked_by_length_and_hash() {
         size: 4,
         path: "file".to_owned(),
         format: ArchiveFormat::File.into(),
+        ..Archive::default()
     };
     let spec = JobSpec {
         command: vec!["true".to_owned()],

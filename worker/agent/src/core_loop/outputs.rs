@@ -5,7 +5,7 @@ use std::{io, path::PathBuf, sync::Arc};
 use proto::v1::{Cause, Manifest};
 use worker_core::{Input, Key, PublishFailure};
 
-use super::{Agent, Event, work::QUICK_FILES};
+use super::{Agent, Event, superseded::EarlierOutputs, work::QUICK_FILES};
 use crate::{
     attempt::{cleanup::WORK, prepare, record::Record},
     isolation::fixed_path,
@@ -13,7 +13,8 @@ use crate::{
     outage::Limit,
     session::{connection::Coordinators, session_record::SessionRecord},
     stage::{
-        EarlierUploads, ResolvedOutput, Stage, StageFailure, UploadLabels, streaming::Streamer,
+        EarlierUploads, ResolvedOutput, Stage, StageFailure, UploadLabels,
+        staged_files::StagedFiles, streaming::Streamer,
     },
 };
 
@@ -43,6 +44,7 @@ impl Agent {
             has_fixed_path: memo.has_fixed_path,
             outputs,
             earlier: earlier_uploads(key, record),
+            superseded: self.earlier_outputs(key, &memo.outputs),
             streamer,
             labels: self.labels(key, memo.index),
             stage: self.stage.clone(),
@@ -116,6 +118,7 @@ struct OutputUpload {
     has_fixed_path: bool,
     outputs: Vec<ResolvedOutput>,
     earlier: EarlierUploads,
+    superseded: Option<EarlierOutputs>,
     streamer: Option<Streamer>,
     labels: UploadLabels,
     stage: Stage,
@@ -133,13 +136,11 @@ impl OutputUpload {
             earlier.streamed = streamer.finish().await;
         }
 
+        earlier.staged = StagedFiles::read(&self.directory).map_err(disk_failure)?;
         if self.has_fixed_path {
             repoint_links(self.directory, self.user)
                 .await
-                .map_err(|error| StageFailure {
-                    detail: format!("outputs: {error}"),
-                    retryable: true,
-                })?;
+                .map_err(disk_failure)?;
         }
 
         let grid_prefix = &self.session_record.grid_prefix;
@@ -147,7 +148,7 @@ impl OutputUpload {
             .stage
             .for_owner(&self.grid, &self.session_record, self.key)
             .await?;
-        stage
+        let manifest = stage
             .stage_out(
                 &work,
                 self.user,
@@ -156,7 +157,19 @@ impl OutputUpload {
                 &self.labels,
                 grid_prefix,
             )
-            .await
+            .await?;
+
+        if let Some(superseded) = &self.superseded {
+            superseded.keep(&manifest).await?;
+        }
+        Ok(manifest)
+    }
+}
+
+fn disk_failure(error: io::Error) -> StageFailure {
+    StageFailure {
+        detail: format!("outputs: {error}"),
+        retryable: true,
     }
 }
 

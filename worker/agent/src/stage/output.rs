@@ -13,6 +13,7 @@ use super::{
     MAX_REQUESTS, MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels,
     object::ObjectUrl,
     select::{self, Selected},
+    staged_files::StagedFiles,
     streaming::Streamed,
 };
 use crate::{isolation::task_user::Rights, node::StartTime, stage::progress};
@@ -31,6 +32,8 @@ pub struct EarlierUploads {
     /// For a node other than node 0: its start. Files that were staged before it are left out, since they could replace what
     /// node 0 has made of them.
     pub node_start: Option<StartTime>,
+    /// The shipped and staged files, which are left out unless the task has changed them.
+    pub staged: StagedFiles,
     /// The owner's quota in the grid's place. Outputs that exceed it on their own are refused.
     pub quota_bytes: Option<u64>,
 }
@@ -51,6 +54,7 @@ impl Stage {
             former,
             mut streamed,
             node_start,
+            staged,
             quota_bytes,
         } = earlier;
         let job = labels.job;
@@ -58,8 +62,17 @@ impl Stage {
             return Ok(v1::Manifest::default());
         }
 
-        let selected =
-            select_files(directory.to_owned(), user, outputs.to_vec(), node_start).await?;
+        let Selection {
+            files: selected,
+            unwritten_count,
+        } = select_files(
+            directory.to_owned(),
+            user,
+            outputs.to_vec(),
+            staged,
+            node_start,
+        )
+        .await?;
         let stages = self.stages_for(&selected, job, grid_prefix)?;
         if let Some(quota_bytes) = quota_bytes {
             let results = selected
@@ -107,7 +120,10 @@ impl Stage {
             self.take_back_after_failure(entries, job, grid_prefix)
                 .await;
         }
-        stored
+        stored.map(|manifest| v1::Manifest {
+            unwritten_count,
+            ..manifest
+        })
     }
 
     /// For each file, the stage that may write it.
@@ -207,20 +223,32 @@ fn leaves_nothing(
     Ok(select::leaves_nothing(directory, outputs))
 }
 
+/// The files to upload.
+struct Selection {
+    files: Vec<Selected>,
+    /// The number of files that match an output too, but weren't written by the task.
+    unwritten_count: u32,
+}
+
 /// Finds the files to upload, on a blocking thread and as the task's user. See [`EarlierUploads::node_start`].
 async fn select_files(
     directory: PathBuf,
     user: u32,
     outputs: Vec<ResolvedOutput>,
+    staged: StagedFiles,
     node_start: Option<StartTime>,
-) -> Result<Vec<Selected>, StageFailure> {
+) -> Result<Selection, StageFailure> {
     let walk = tokio::task::spawn_blocking(move || {
         let _rights = rights_of(user)?;
         let mut selected = select::select(&directory, &outputs)?;
+        let unwritten_count = staged.leave_out(&directory, &outputs, &mut selected)?;
         if let Some(start) = node_start {
             selected.retain(|file| !was_staged(&directory.join(&file.path), start));
         }
-        Ok::<_, StageFailure>(selected)
+        Ok::<_, StageFailure>(Selection {
+            files: selected,
+            unwritten_count: unwritten_count as u32,
+        })
     });
     walk.await
         .map_err(|stopped| StageFailure::transient("outputs", stopped))?

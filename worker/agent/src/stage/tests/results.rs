@@ -11,6 +11,7 @@ use super::{
 use crate::stage::{
     failed_files::FailedAttempt,
     streaming::{Source, Streamer},
+    superseded::LaterAttempt,
 };
 
 fn results(job: u64) -> ResolvedOutput {
@@ -100,6 +101,62 @@ async fn a_result_is_streamed_published_reused_and_read_by_another_job() {
         "result"
     );
     assert!(uploading(&grid).await.is_empty());
+}
+
+#[tokio::test]
+async fn an_object_is_copied_before_a_later_attempt_of_its_task_overwrites_it() {
+    let grid = Grid::start().await;
+    let own = ResolvedOutput {
+        prefix: "s3://dev/ann/".into(),
+        to_grid: false,
+        ..results(7)
+    };
+    let outputs = [results(7), own];
+    let ann = stage_of(&grid, "ann");
+    let upload = async |labels: &UploadLabels, content: &str| {
+        grid.leave("res/a", content);
+        let earlier = EarlierUploads::default();
+        ann.stage_out(&grid.directory(), 0, &outputs, earlier, labels, PREFIX)
+            .await
+            .unwrap()
+    };
+    let first = upload(&labels(1), "good").await;
+    let etags = ann.publish(&first, &labels(1), PREFIX).await.unwrap();
+
+    let place = format!("{PREFIX}results/ann/c/7/");
+    let failed = format!("{PREFIX}failed/ann/c/7/");
+    let copy = |prefix: &str, url: &str, etag: &str| {
+        let url = format!("{prefix}{}", proto::results::copy_key(url, etag));
+        fs::read_to_string(grid.object(url.trim_start_matches("s3://dev/"))).ok()
+    };
+    let other_task = UploadLabels {
+        index: 4,
+        ..labels(2)
+    };
+    for (later, free_bytes, expected) in [
+        (other_task, 4, [None, None]),
+        (labels(2), 3, [Some("good"), None]),
+        (labels(3), 4, [Some("good"), Some("good")]),
+    ] {
+        let manifest = upload(&later, "bad").await;
+        let attempt = LaterAttempt {
+            labels: later,
+            results_prefix: Some(place.clone()),
+            failed_prefix: failed.clone(),
+            grid_prefix: PREFIX.into(),
+        };
+        let quota = ResultQuota {
+            limit_bytes: free_bytes,
+            ..ResultQuota::default()
+        };
+        ann.keep_superseded(&attempt, &manifest, ready(Some(quota)))
+            .await
+            .unwrap();
+
+        let of_result = copy(&place, &format!("{place}3/res/a"), &etags[0]);
+        let of_own = copy(&failed, "s3://dev/ann/a", &etags[1]);
+        assert_eq!([of_result.as_deref(), of_own.as_deref()], expected);
+    }
 }
 
 #[tokio::test]

@@ -1,0 +1,225 @@
+//! Copies a task's published objects before a later attempt overwrites them, for `millgrid fetch --revision`.
+//!
+//! S3 makes the copies, before the later attempt's end is reported. A copy is named after one version of its object, so
+//! a fenced attempt that makes one does no harm.
+
+use aws_sdk_s3::{Client, operation::head_object::HeadObjectOutput, types::ChecksumType};
+use futures::{StreamExt, TryStreamExt, stream};
+use millgrid_aws::objects::is_executable;
+use proto::{
+    folders::Use,
+    limits::{FAILED_BYTES, FAILED_FILES},
+    results::copy_key,
+    v1::{Manifest, ManifestEntry, ResultQuota},
+};
+
+use super::{
+    MAX_REQUESTS, MAX_TRANSFERS, Stage, StageFailure, UploadLabels,
+    object::ObjectUrl,
+    upload::{Original, completed},
+};
+
+/// An attempt whose outputs may replace those of an earlier attempt of its task.
+pub struct LaterAttempt {
+    /// The labels of the attempt.
+    pub labels: UploadLabels,
+    /// The job's prefix in the grid's place for results, if any output goes there. Results are copied within it.
+    pub results_prefix: Option<String>,
+    /// The job's prefix for the files of failed attempts, which takes the copies of all other outputs.
+    pub failed_prefix: String,
+    /// The prefix of the grid's own objects.
+    pub grid_prefix: String,
+}
+
+/// An object that an earlier attempt has published.
+struct EarlierObject {
+    /// The object, with its present size.
+    entry: ManifestEntry,
+    url: String,
+    etag: String,
+    executable: bool,
+}
+
+impl Stage {
+    /// Copies the earlier objects that publishing `manifest` would overwrite. Call it on the owner's stage.
+    ///
+    /// # Errors
+    ///
+    /// When S3 is away, so that a result in the grid's place would be lost. An output with a destination of its own is
+    /// copied only within the limits of a failed attempt's files, and never makes this fail.
+    pub async fn keep_superseded(
+        &self,
+        attempt: &LaterAttempt,
+        manifest: &Manifest,
+        quota: impl Future<Output = Option<ResultQuota>>,
+    ) -> Result<(), StageFailure> {
+        let mut entries = self.load_manifest(manifest, &attempt.grid_prefix).await?;
+        // An entry without an upload is a reused object that stays as it is.
+        entries.retain(|entry| !entry.upload_id.is_empty());
+
+        if let Some(prefix) = &attempt.results_prefix {
+            let is_result =
+                |entry: &mut ManifestEntry| address(entry).to_string().starts_with(prefix);
+            let results = entries.extract_if(.., is_result).collect();
+            self.keep_results(attempt, results, prefix).await?;
+        }
+        self.keep_others(attempt, entries, quota).await;
+        Ok(())
+    }
+
+    async fn keep_results(
+        &self,
+        attempt: &LaterAttempt,
+        entries: Vec<ManifestEntry>,
+        prefix: &str,
+    ) -> Result<(), StageFailure> {
+        let keep = |entry: ManifestEntry| async move {
+            let Some(earlier) = self.earlier_object(attempt, entry).await? else {
+                return Ok(());
+            };
+
+            let target = earlier.copy_below(prefix)?;
+            let job = Some(attempt.labels.job);
+            let writer = self.for_object(Use::Write, &target, job, &attempt.grid_prefix)?;
+            match writer.copy_earlier(&earlier, target, &attempt.labels).await {
+                // No other attempt would fare better, and the task must be able to succeed.
+                Err(failure) if !failure.retryable => {
+                    tracing::warn!(%failure, "cannot keep a superseded result");
+                    Ok(())
+                }
+                copied => copied,
+            }
+        };
+
+        stream::iter(entries)
+            .map(keep)
+            .buffer_unordered(MAX_REQUESTS)
+            .try_collect()
+            .await
+    }
+
+    /// Copies into the grid's own prefix, so the worker's own credentials must be able to read the objects.
+    async fn keep_others(
+        &self,
+        attempt: &LaterAttempt,
+        mut entries: Vec<ManifestEntry>,
+        quota: impl Future<Output = Option<ResultQuota>>,
+    ) {
+        entries.truncate(FAILED_FILES);
+        let found: Vec<_> = stream::iter(entries)
+            .map(|entry| self.earlier_object(attempt, entry))
+            .buffered(MAX_REQUESTS)
+            .collect()
+            .await;
+        let mut objects: Vec<EarlierObject> = found.into_iter().flatten().flatten().collect();
+        if objects.is_empty() || attempt.grid_prefix.is_empty() {
+            return;
+        }
+
+        // Without a quota nothing is kept: an older grid would never delete it.
+        let Some(quota) = quota.await else {
+            return;
+        };
+        let free_bytes = quota.limit_bytes.saturating_sub(quota.failed_bytes);
+        let mut space = free_bytes.min(FAILED_BYTES);
+        objects.retain(|object| {
+            let rest = space.checked_sub(object.entry.size);
+            space = rest.unwrap_or(space);
+            rest.is_some()
+        });
+
+        let worker = &self.as_worker();
+        let keep = |earlier: EarlierObject| async move {
+            let Ok(target) = earlier.copy_below(&attempt.failed_prefix) else {
+                return;
+            };
+            if let Err(failure) = worker.copy_earlier(&earlier, target, &attempt.labels).await {
+                tracing::info!(%failure, "cannot keep a superseded output");
+            }
+        };
+        stream::iter(objects)
+            .for_each_concurrent(MAX_TRANSFERS, keep)
+            .await;
+    }
+
+    /// The object at an entry's key, if the owner may read it and an earlier attempt of the same task has published it.
+    async fn earlier_object(
+        &self,
+        attempt: &LaterAttempt,
+        entry: ManifestEntry,
+    ) -> Result<Option<EarlierObject>, StageFailure> {
+        let object = address(&entry);
+        let job = Some(attempt.labels.job);
+        let Ok(reader) = self.for_object(Use::Read, &object, job, &attempt.grid_prefix) else {
+            return Ok(None);
+        };
+        let head = match Box::pin(reader.head_object(&object, None, None)).await {
+            Ok(head) if is_of_same_task(&head, &attempt.labels) => head,
+            Err(failure) if failure.retryable => return Err(failure),
+            Ok(_) | Err(_) => return Ok(None),
+        };
+
+        let size = head.content_length().unwrap_or_default().max(0) as u64;
+        Ok(Some(EarlierObject {
+            entry: ManifestEntry { size, ..entry },
+            url: object.to_string(),
+            etag: head.e_tag().unwrap_or_default().to_owned(),
+            executable: is_executable(head.metadata()),
+        }))
+    }
+
+    /// Makes a copy appear. The object's checksum isn't known here, but each part is copied only if its ETag still matches.
+    async fn copy_earlier(
+        &self,
+        earlier: &EarlierObject,
+        target: ObjectUrl,
+        labels: &UploadLabels,
+    ) -> Result<(), StageFailure> {
+        let url = target.to_string();
+        let original = Original {
+            entry: &earlier.entry,
+            etag: &earlier.etag,
+            version: None,
+            executable: earlier.executable,
+        };
+        let copy = Box::pin(self.upload_copy(original, target, labels)).await?;
+
+        let request = |client: Client| {
+            client
+                .complete_multipart_upload()
+                .bucket(&copy.bucket)
+                .key(&copy.key)
+                .upload_id(&copy.upload_id)
+                .checksum_type(ChecksumType::FullObject)
+                .multipart_upload(completed(copy.part_etags.iter()))
+                .send()
+        };
+        match self.ask(&copy.bucket, request).await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(StageFailure::of_request(&url, &error)),
+        }
+    }
+}
+
+impl EarlierObject {
+    fn copy_below(&self, prefix: &str) -> Result<ObjectUrl, StageFailure> {
+        ObjectUrl::parse(&format!("{prefix}{}", copy_key(&self.url, &self.etag)))
+    }
+}
+
+/// Whether an object's labels name this task. The grid isn't compared, because a restore changes its id.
+fn is_of_same_task(head: &HeadObjectOutput, labels: &UploadLabels) -> bool {
+    let own = labels.metadata();
+    let found = |name: &str| head.metadata()?.get(name);
+
+    ["millgrid-job", "millgrid-index"]
+        .into_iter()
+        .all(|name| found(name) == own.get(name))
+}
+
+fn address(entry: &ManifestEntry) -> ObjectUrl {
+    ObjectUrl {
+        bucket: entry.bucket.clone(),
+        key: entry.key.clone(),
+    }
+}
