@@ -1,4 +1,4 @@
-//! The revisions of a job, which retries with other settings create.
+//! The revisions of a job, which retries with other settings create, and the commits of their projects.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,6 +12,41 @@ use super::{
 };
 use crate::grammar::duration;
 
+/// The state of a project's git repository when it was shipped.
+#[derive(Debug, Serialize)]
+pub struct Git {
+    commit: String,
+    /// Whether the project differed from the commit.
+    dirty: bool,
+}
+
+impl Git {
+    /// The state for a job's current project, if it was in a repository.
+    pub fn of_job(job: &v1::Job) -> Option<Self> {
+        let project = job.spec.as_ref()?.project()?;
+        Some(Self {
+            commit: text(&project.git_commit)?,
+            dirty: project.git_dirty,
+        })
+    }
+
+    fn of_revision(revision: &v1::Revision) -> Option<Self> {
+        Some(Self {
+            commit: text(&revision.git_commit)?,
+            dirty: revision.git_dirty,
+        })
+    }
+
+    /// The commit, with a mark if the project differed from it.
+    pub fn words(&self) -> String {
+        format!("{}{}", self.commit, self.dirty_mark())
+    }
+
+    fn dirty_mark(&self) -> &'static str {
+        if self.dirty { " (dirty)" } else { "" }
+    }
+}
+
 /// A revision as JSON has it.
 #[derive(Debug, Serialize)]
 pub struct Revision {
@@ -23,6 +58,7 @@ pub struct Revision {
     scratch_gib: u64,
     time_limit: Option<f64>,
     project_hash: Option<String>,
+    git: Option<Git>,
     image: Option<String>,
     /// The names of the variables that differ from the revision before. Like a spec's view, it has no values.
     changed_env: Vec<String>,
@@ -59,6 +95,7 @@ impl Revision {
             scratch_gib,
             time_limit: seconds(revision.time_limit.as_ref()).and_then(some),
             project_hash: some(hex::encode(&revision.project_hash)),
+            git: Git::of_revision(revision),
             image: text(&revision.image),
             changed_env: changed.map(|(name, _)| name.clone()).collect(),
         }
@@ -77,6 +114,9 @@ impl Revision {
             self.project_hash
                 .as_ref()
                 .map(|hash| format!("project {hash:.8}")),
+            self.git
+                .as_ref()
+                .map(|git| format!("commit {:.8}{}", git.commit, git.dirty_mark())),
             self.image.as_ref().map(|image| format!("image {image}")),
             text(&self.changed_env.join(" ")).map(|names| format!("new {names}")),
         ];

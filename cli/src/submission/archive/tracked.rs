@@ -8,8 +8,8 @@ use std::{
     process::Command,
 };
 
-/// The tracked files and submodules below a directory of a repository, or the reason why git can't list them.
-pub(super) fn below(directory: &Path) -> Result<Vec<PathBuf>, String> {
+/// A git command for a directory, which starts no program that the repository configures to read its index.
+pub(super) fn git(directory: &Path) -> Command {
     let mut git = Command::new("git");
     // In a hook, these name the hook's repository.
     for (name, _) in env::vars_os() {
@@ -20,10 +20,14 @@ pub(super) fn below(directory: &Path) -> Result<Vec<PathBuf>, String> {
     // Reading the index can start two configured programs: a file system monitor, and the transport of a partial clone.
     git.env("GIT_NO_LAZY_FETCH", "1")
         .env("GIT_ALLOW_PROTOCOL", "");
-    git.arg("-C")
-        .arg(directory)
-        .args(["-c", "core.fsmonitor=", "ls-files", "-z"]);
-    let output = git
+    git.arg("-C").arg(directory).args(["-c", "core.fsmonitor="]);
+    git
+}
+
+/// The tracked files and submodules below a directory of a repository, or the reason why git can't list them.
+pub(super) fn below(directory: &Path) -> Result<Vec<PathBuf>, String> {
+    let output = git(directory)
+        .args(["ls-files", "-z"])
         .output()
         .map_err(|error| format!("can't run git: {error}"))?;
     if !output.status.success() {
