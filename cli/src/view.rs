@@ -20,6 +20,7 @@ pub mod forecast;
 pub mod history;
 pub mod job;
 pub mod license;
+pub mod out_of_date;
 pub mod outcome;
 pub mod output;
 pub mod overwrites;

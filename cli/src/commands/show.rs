@@ -6,10 +6,11 @@ use crate::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    tracking::{details, task_reports},
+    tracking::{details, results, task_reports},
     view::{
         self, Row,
         job::Job,
+        out_of_date::OutOfDate,
         output::{self, Format, PagedList, ParameterTable},
         task::Task,
     },
@@ -101,7 +102,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
                 Vec::new()
             };
             if by_line {
-                part.add(&[Job::from(&job)])?;
+                part.add(&[checked_view(&job, &grid).await])?;
             }
             found.push(SelectorMatch::Job(Box::new(job), tasks));
         } else {
@@ -112,7 +113,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     }
     match format {
         _ if by_line => Ok(()),
-        Format::Json => json(&args, found, with_tasks, context),
+        Format::Json => json(&args, found, with_tasks, &grid, context).await,
         _ => screens(&args, &found, &grid, context).await,
     }
 }
@@ -132,6 +133,13 @@ pub async fn tasks(
     Ok(tasks)
 }
 
+/// The view of a job, with those of its results that are out of date.
+async fn checked_view(job: &v1::Job, grid: &client::Grid) -> Job {
+    let mut view = Job::from(job);
+    view.out_of_date = results::out_of_date(job, grid).await.map(OutOfDate::from);
+    view
+}
+
 fn views(tasks: &[v1::Task], attempts: bool) -> Vec<Task> {
     tasks.iter().map(|task| Task::new(task, attempts)).collect()
 }
@@ -144,10 +152,11 @@ enum Document {
     Task(Box<Task>),
 }
 
-fn json(
+async fn json(
     args: &Args,
     found: Vec<SelectorMatch>,
     with_tasks: bool,
+    grid: &client::Grid,
     context: &Context,
 ) -> Result<(), Failure> {
     let single = matches!(args.selectors.as_slice(), [one] if one.tasks.is_empty() || one.single().is_some());
@@ -155,7 +164,7 @@ fn json(
     for found in found {
         match found {
             SelectorMatch::Job(job, tasks) => {
-                let mut view = Job::from(&*job);
+                let mut view = checked_view(&job, grid).await;
                 view.task_list = with_tasks.then(|| views(&tasks, args.attempts));
                 documents.push(Document::Job(Box::new(view)));
             }
@@ -207,6 +216,9 @@ async fn screens(
                         .one(&Task::new(only, false), "", || view::task::screen(only))?;
                     if let Some(words) = task_reports::of_task(grid, only).await {
                         output::line(&format!("  progress  {words}"))?;
+                    }
+                    if let Some(found) = results::out_of_date_task(only, grid).await {
+                        output::line(&format!("  warning   {}", OutOfDate::from(found).words()))?;
                     }
                     if only.state() == v1::TaskState::Running {
                         let usage = task_reports::usage(grid, only.job_id, Some(only.index)).await;

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use proto::v1::{Job, ListTasksRequest, LogStream, ReadLogsRequest, TaskState};
 use tokio::time::timeout;
 
-use super::{advice, task_reports};
+use super::{advice, results, task_reports};
 use crate::{
     failure::Failure,
     terminal,
@@ -61,6 +61,7 @@ pub async fn gather(grid: &client::Grid, job: &Job) -> Result<JobDetails, Failur
         failures,
         advice,
         live,
+        out_of_date: results::out_of_date(job, grid).await.map(Into::into),
     })
 }
 

@@ -5,7 +5,9 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::{
-    Row, rows,
+    Row,
+    out_of_date::OutOfDate,
+    rows,
     task::Task,
     text,
     times::{Moment, from_now, local, moment},
@@ -35,6 +37,9 @@ pub struct Explanation {
     pub row: Option<Box<RawValue>>,
     /// Sentences about the values that a sweep's failed tasks share.
     pub shared_values: Vec<String>,
+    /// The results whose inputs have changed since their tasks ran, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    out_of_date: Option<OutOfDate>,
 }
 
 /// One reason to wait, and for how many workers it holds.
@@ -89,6 +94,7 @@ impl From<&v1::Explanation> for Explanation {
             log_tail: None,
             row: None,
             shared_values: Vec::new(),
+            out_of_date: explanation.out_of_date.clone().map(OutOfDate::from),
         }
     }
 }
@@ -125,6 +131,9 @@ impl Explanation {
         )];
         if !self.summary.is_empty() {
             lines.push(format!("  {}", self.summary));
+        }
+        if let Some(out_of_date) = &self.out_of_date {
+            lines.push(format!("  {}", out_of_date.words()));
         }
         lines.extend(self.reasons.iter().flat_map(Reason::lines));
         if let Some(position) = self.position {

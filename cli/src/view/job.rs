@@ -8,9 +8,11 @@ use serde::Serialize;
 use super::{
     Column, Row, budget,
     cost::{self, amount, money},
-    or_dash, pairs,
+    or_dash,
+    out_of_date::OutOfDate,
+    pairs,
     progress::Progress,
-    revision::Revision,
+    revision::{Git, Revision},
     spec::Spec,
     task::Task,
     text,
@@ -62,6 +64,12 @@ pub struct Job {
     spec: Option<Spec>,
     /// The task that submitted the job; null in lists, and if no task did.
     parent: Option<Parent>,
+    /// The commit of the current project, if that was shipped from a git repository; not in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    git: Option<Git>,
+    /// The results whose inputs have changed since their tasks ran, if there are any; only in `show`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub out_of_date: Option<OutOfDate>,
     /// The settings that attempts ran with, if a retry has changed them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     revisions: Vec<Revision>,
@@ -182,6 +190,8 @@ impl From<&v1::Job> for Job {
                     attempt,
                 },
             ),
+            git: Git::of_job(job),
+            out_of_date: None,
             revisions: Revision::all(job),
             budget_warnings: job.budget_warnings.iter().map(Into::into).collect(),
             webhook_status: job.webhook_status.as_ref().map(|status| WebhookStatus {
@@ -391,6 +401,9 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     }
     for (name, words) in view.spec.iter().flat_map(Spec::lines) {
         line(name, words);
+    }
+    if let Some(git) = &view.git {
+        line("commit", git.words());
     }
     if let Some(WebhookStatus { state, detail }) = &view.webhook_status {
         line(
