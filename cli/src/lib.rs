@@ -92,6 +92,12 @@ enum Verb {
     Cancel(cancel::Args),
     /// Run finished tasks again
     Retry(retry::Args),
+    /// Download a job's results; the same as `job fetch`
+    #[command(before_help = "Examples:
+  millgrid fetch 42 --to results
+  millgrid fetch 42 --to results --replace    # delete what earlier fetches wrote there
+  millgrid fetch 42 --to before --revision 0  # results that a retry has superseded")]
+    Fetch(job::fetch::Args),
     /// Hold, release, change, remove or export jobs, and fetch their outputs
     #[command(subcommand)]
     Job(job::Verb),
@@ -289,6 +295,7 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
         Verb::Wait(args) => return wait::run(args, &context).await,
         Verb::Cancel(args) => return cancel::run(args, &context).await,
         Verb::Retry(args) => return retry::run(args, &context).await,
+        Verb::Fetch(args) => return job::run(job::Verb::Fetch(args), &context).await,
         Verb::Job(args) => return job::run(args, &context).await,
         Verb::Task(args) => return commands::task::run(args, &context).await,
         Verb::Schedule(args) => commands::schedule::run(args, &context).await,

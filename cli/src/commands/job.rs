@@ -237,6 +237,10 @@ struct Object {
     url: String,
     size: u64,
     etag: Option<String>,
+    /// The revision that the attempt ran with; null if the grid doesn't say.
+    revision: Option<u32>,
+    /// Whether a retry has superseded the object, as only `fetch --revision` may show.
+    superseded: bool,
 }
 
 impl Object {
@@ -248,6 +252,8 @@ impl Object {
             url,
             size,
             etag,
+            revision,
+            superseded,
             ..
         } = file;
         Self {
@@ -258,6 +264,8 @@ impl Object {
             url,
             size,
             etag: view::text(etag.trim_matches('"')),
+            revision,
+            superseded,
         }
     }
 }
@@ -274,6 +282,7 @@ impl Row for Object {
     const WIDE: &'static [Column<Self>] = &[
         ("ATTEMPT", |object| object.attempt.to_string()),
         ("ETAG", |object| view::or_dash(object.etag.as_ref())),
+        ("REVISION", |object| view::or_dash(object.revision)),
     ];
     const CSV: &'static str = "job_id index attempt path url size etag";
 

@@ -318,7 +318,8 @@ impl Store {
         Ok(body.to_vec())
     }
 
-    async fn open(&self, from: &Location) -> Result<GetObjectOutput, Failure> {
+    /// Begins to read an object.
+    pub async fn open(&self, from: &Location) -> Result<GetObjectOutput, Failure> {
         let Location { bucket, key } = from;
         let error = match self
             .buckets
@@ -439,7 +440,8 @@ fn unreadable(file: &Path, error: &dyn Error) -> Failure {
         .hint("check that the file is readable, and that nothing changes it meanwhile")
 }
 
-fn broken_off(from: &Location, error: &dyn Error) -> Failure {
+/// The failure of a download whose body didn't arrive whole.
+pub fn broken_off(from: &Location, error: &dyn Error) -> Failure {
     Failure::local(format!("can't read {from}: {error}"))
         .hint("the download was interrupted; run the command again")
 }

@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn hints_name_a_missing_word() {
-        assert_eq!(hint(&["fetch", "last"]), "did you mean `job fetch`?");
+        assert_eq!(hint(&["outputs", "last"]), "did you mean `job outputs`?");
         assert!(hint(&["run", "python3", "simulate.py", "--agents", "5"]).contains("after `--`"));
         assert!(!hint(&["run", "--agents", "--", "true"]).contains("after `--`"));
     }

@@ -1,8 +1,8 @@
-//! Lists the files that a job's tasks have published or left.
+//! Lists the files that a job's tasks have published or left, and tells whether they are out of date.
 
 use proto::v1::{
-    ListOutputsRequest, ListResultsRequest, ListResultsResponse, OutputObject, ResultFile,
-    StoredManifest,
+    ExplainJobRequest, Job, ListOutputsRequest, ListResultsRequest, ListResultsResponse, OutOfDate,
+    OutputObject, ResultFile, StoredManifest, Task, TaskState,
 };
 use tonic::Code;
 
@@ -37,6 +37,7 @@ pub async fn page(
     let request = ListOutputsRequest {
         job_id: request.job_id,
         ranges: request.ranges.clone(),
+        revision: request.revision,
         ..Default::default()
     };
     let (mut objects, stored) = grid.jobs().all_outputs(request).await?;
@@ -48,26 +49,49 @@ pub async fn page(
         // The sort is stable, so the objects of one task keep their order.
         objects.sort_by_key(|object| object.index);
     }
-    let file = |OutputObject {
-                    index,
-                    attempt,
-                    path,
-                    url,
-                    size,
-                    etag,
-                }| ResultFile {
-        index,
-        attempt,
-        path,
-        url,
-        size,
-        etag,
-        download_url: String::new(),
-    };
     Ok(ListResultsResponse {
-        files: objects.into_iter().map(file).collect(),
+        files: objects.into_iter().map(ResultFile::from).collect(),
         next_page_token: String::new(),
     })
+}
+
+/// The tasks of a job whose results are out of date. A grid of an older release knows none.
+pub async fn out_of_date(job: &Job, grid: &client::Grid) -> Option<OutOfDate> {
+    let inputs = &job.spec.as_ref()?.inputs;
+    let reads_results = inputs.iter().any(|input| input.source.starts_with("job:"));
+    if !reads_results || job.tasks?.succeeded == 0 {
+        return None;
+    }
+
+    ask_out_of_date(job.id, None, grid).await
+}
+
+/// Like [`out_of_date`], for one task.
+pub async fn out_of_date_task(task: &Task, grid: &client::Grid) -> Option<OutOfDate> {
+    if task.state() != TaskState::Succeeded {
+        return None;
+    }
+
+    ask_out_of_date(task.job_id, Some(task.index), grid).await
+}
+
+/// A call that fails is no reason to withhold the results, but they don't pass for checked either.
+async fn ask_out_of_date(
+    job_id: u64,
+    index: Option<u64>,
+    grid: &client::Grid,
+) -> Option<OutOfDate> {
+    match grid
+        .jobs()
+        .explain(ExplainJobRequest { job_id, index })
+        .await
+    {
+        Ok(explanation) => explanation.out_of_date,
+        Err(_) => Some(OutOfDate {
+            incomplete: true,
+            ..OutOfDate::default()
+        }),
+    }
 }
 
 /// Reads a task's outputs from a manifest that is stored on S3 because of its size.

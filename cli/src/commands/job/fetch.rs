@@ -1,16 +1,23 @@
-//! `millgrid job fetch`, and `--fetch` of `run` and `submit`.
+//! `millgrid fetch`, and `--fetch` of `run` and `submit`.
 
 mod account;
+mod directory;
 mod download;
+mod record;
+mod transfer;
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-use proto::v1::{Job, ListResultsRequest};
+use proto::v1::{GetMemberRequest, Job, ListResultsRequest};
 
-use self::download::{Downloader, Fetched};
+use self::{
+    directory::{Directory, Fetched},
+    download::Downloader,
+    record::FetchedJob,
+};
 use super::Object;
 use crate::{
     commands::wait,
@@ -18,8 +25,12 @@ use crate::{
     failure::Failure,
     grammar::selector::Selector,
     submission::build::PreparedJob,
-    view::{counted, output},
+    tracking::results,
+    view::{counted, out_of_date::OutOfDate, output},
 };
+
+/// The first version of the rules under which all coordinators list the results of a revision.
+const REVISION_RULES: u32 = 10;
 
 /// Arguments of fetch.
 #[derive(Debug, Clone, clap::Args)]
@@ -30,7 +41,13 @@ pub struct Args {
     /// The output directory; created if it is missing. Existing files with the same names are overwritten
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// Download the files that failed attempts left in the last day, with one directory per attempt
+    /// Delete the files that earlier fetches wrote into the directory, except those that you have changed
+    #[arg(long)]
+    replace: bool,
+    /// Download the results of this revision of the job, even if a retry has superseded them; 0 is the job as submitted
+    #[arg(long, value_name = "N", conflicts_with = "failed")]
+    revision: Option<u32>,
+    /// Download the files that failed and cancelled attempts left in the last day, with one directory per attempt
     #[arg(long)]
     failed: bool,
     /// Accept the charges of requester-pays buckets: your AWS account pays for the requests and the transfer
@@ -38,32 +55,42 @@ pub struct Args {
     requester_pays: bool,
 }
 
+/// One fetch of a job's files.
+struct Fetch<'a> {
+    job: &'a Job,
+    request: ListResultsRequest,
+    to: &'a Path,
+    replace: bool,
+    requester_pays: bool,
+    grid: &'a client::Grid,
+    context: &'a Context,
+}
+
 /// Downloads outputs to the paths that they had in their task's directory.
 pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
     let job = context::job(grid, context::job_id(grid, args.selector.job).await?).await?;
-    let Args {
-        selector,
-        to,
-        failed,
-        requester_pays,
-    } = args;
-    let request = ListResultsRequest {
-        job_id: job.id,
-        ranges: selector.tasks,
-        failed,
-        page_token: String::new(),
-    };
-    let objects = fetch(
-        Downloader {
-            job: &job,
-            to: &to,
-            requester_pays,
-            grid,
-            context,
+    if args.revision.is_some() {
+        context::require_rules(grid, REVISION_RULES, "`--revision`").await?;
+    }
+
+    let fetch = Fetch {
+        job: &job,
+        request: ListResultsRequest {
+            job_id: job.id,
+            ranges: args.selector.tasks,
+            failed: args.failed,
+            revision: args.revision,
+            copies: args.revision.is_some(),
+            page_token: String::new(),
         },
-        request,
-    )
-    .await?;
+        to: &args.to,
+        replace: args.replace,
+        requester_pays: args.requester_pays,
+        grid,
+        context,
+    };
+    let objects = fetch.run().await?;
+
     if context.output.asked().is_some() {
         context.output.rows(&objects)?;
     }
@@ -96,22 +123,19 @@ pub async fn at_end(
     let Some(to) = to.filter(|_| has_outputs(job)) else {
         return Ok(code);
     };
-    let request = ListResultsRequest {
-        job_id: job.id,
-        ..ListResultsRequest::default()
-    };
-    match fetch(
-        Downloader {
-            job,
-            to,
-            requester_pays: false,
-            grid: &context.grid()?,
-            context,
+    let fetch = Fetch {
+        job,
+        request: ListResultsRequest {
+            job_id: job.id,
+            ..ListResultsRequest::default()
         },
-        request,
-    )
-    .await
-    {
+        to,
+        replace: false,
+        requester_pays: false,
+        grid: &context.grid()?,
+        context,
+    };
+    match fetch.run().await {
         Ok(_) => Ok(code),
         Err(failure @ Failure::Interrupted { .. }) => Err(failure),
         Err(failure) => {
@@ -129,19 +153,69 @@ pub async fn at_end(
     }
 }
 
-async fn fetch(
-    downloader: Downloader<'_>,
-    request: ListResultsRequest,
-) -> Result<Vec<Object>, Failure> {
-    let Downloader {
-        job,
-        to,
-        grid,
-        context,
-        ..
-    } = downloader;
-    let all = async {
-        let Fetched { objects, missing } = downloader.all(request.clone()).await?;
+impl Fetch<'_> {
+    /// Downloads the files, and records those that were written, even after a failure or Ctrl-C.
+    async fn run(&self) -> Result<Vec<Object>, Failure> {
+        let directory = Directory::open(self.to, self.replace);
+        if directory.lacks_record() && account::has_table(self.to) {
+            self.context.note(&format!(
+                "warning: `{}` holds an earlier fetch that left no record, so its files are neither named nor deleted",
+                self.to.display()
+            ));
+        }
+
+        let member = self.grid.cluster().member(GetMemberRequest {}).await;
+        let entry = FetchedJob::new(self.job, member.ok().map(|member| member.cluster_id));
+
+        let mut fetched = Fetched::default();
+        let downloaded = tokio::select! {
+            downloaded = self.download(&directory, directory.has(&entry), &mut fetched) => downloaded,
+            // Dropping the downloads removes their partial files.
+            () = wait::interrupt() => {
+                Err(Failure::Interrupted { hint: format!("files are missing; run `millgrid job fetch {} --to DIR`", self.job.id) })
+            }
+        };
+
+        let settled = directory.settle(entry, &self.request, &fetched);
+        for remark in settled.iter().flatten() {
+            self.context.note(remark);
+        }
+
+        let objects = downloaded?;
+        settled?;
+        if !fetched.missing.is_empty() {
+            return Err(self.failure_of_missing(fetched.missing.len() as u64));
+        }
+        Ok(objects)
+    }
+
+    /// Downloads the files and the table of rows. `is_repeat`: the directory has files of this job already.
+    async fn download(
+        &self,
+        directory: &Directory<'_>,
+        is_repeat: bool,
+        fetched: &mut Fetched,
+    ) -> Result<Vec<Object>, Failure> {
+        let Self {
+            job,
+            to,
+            grid,
+            context,
+            ..
+        } = *self;
+
+        let out_of_date = results::out_of_date(job, grid).await.map(OutOfDate::from);
+        let downloader = Downloader {
+            job,
+            directory,
+            out_of_date: out_of_date.as_ref(),
+            requester_pays: self.requester_pays,
+            grid,
+            context,
+        };
+        let mut listed = downloader.all(self.request.clone(), fetched).await?;
+
+        let count = fetched.files().count() as u64;
         let unended = if job.end_time.is_none() {
             "; the job has not finished and may publish more"
         } else {
@@ -149,38 +223,54 @@ async fn fetch(
         };
         context.note(&format!(
             "{} -> {}{unended}",
-            counted(objects.len() as u64 - missing, "file"),
+            counted(count, "file"),
             to.display()
         ));
-        if objects.len() as u64 > missing {
-            account::write_rows(job, to, grid, context).await?;
+        // The table of an earlier fetch may show tasks as succeeded that have failed since.
+        if count > 0 || is_repeat {
+            fetched.table = account::write_rows(job, to, grid, context).await?;
         }
+
         if !has_outputs(job) {
             context.note(&format!(
                 "job {} had no `--out`, so no files were kept; submit it with e.g. `--out results/`",
                 job.id
             ));
-        } else if !request.failed {
-            account::tell_missing(job, request.ranges, &objects, grid, context).await?;
-        } else if objects.is_empty() {
+        } else if let Some(revision) = self.request.revision {
+            account::tell_revision(job, revision, &listed.objects, context);
+        } else if !self.request.failed {
+            let ranges = self.request.ranges.clone();
+            let of_missing = account::tell_missing(job, ranges, &listed.objects, grid, context);
+            listed.superseded_revisions.extend(of_missing.await?);
+            account::tell_superseded(job, &listed.superseded_revisions, context);
+        } else if listed.objects.is_empty() {
             context.note("no failed attempt has left files in the last day");
         }
-        if missing > 0 {
-            return Err(Failure::not_found(format!(
-                "the grid no longer has {} of job {}",
-                counted(missing, "file"),
-                job.id
-            ))
-            .hint("results expire, and `millgrid job clean` deletes them; run the tasks again"));
+
+        if let Some(out_of_date) = out_of_date.filter(|_| !self.request.failed) {
+            context.note(&format!("warning: {}", out_of_date.words()));
         }
-        Ok(objects)
-    };
-    tokio::select! {
-        objects = all => objects,
-        // Dropping the downloads removes their partial files.
-        () = wait::interrupt() => {
-            Err(Failure::Interrupted { hint: format!("files are missing; run `millgrid job fetch {} --to DIR`", job.id) })
-        }
+        Ok(listed.objects)
+    }
+
+    fn failure_of_missing(&self, count: u64) -> Failure {
+        let message = format!(
+            "the grid no longer has {} of job {}",
+            counted(count, "file"),
+            self.job.id
+        );
+        let cause = match self.request.revision {
+            Some(_) => {
+                "they have expired or were cleaned, or a retry overwrote them and no copy could be kept"
+            }
+            None => "results expire, and `millgrid job clean` deletes them; run the tasks again",
+        };
+        let unreplaced = if self.replace {
+            "; the files of earlier fetches were not deleted"
+        } else {
+            ""
+        };
+        Failure::not_found(message).hint(format!("{cause}{unreplaced}"))
     }
 }
 

@@ -112,7 +112,7 @@ fn outputs_are_fetched_into_their_folder_and_nowhere_else() {
     let plain = grid.submit_shell(&["--wait", "--out", out], script);
     let array = grid.submit_shell(&["--wait", "--array", "5-7", "--out", out], script);
     let found = grid.shell(&format!(
-        "millgrid job fetch {plain} --to fetched && millgrid job fetch {array}.6-7 --to fetched && grep -r . fetched | sort"
+        "millgrid job fetch {plain} --to fetched && millgrid job fetch {array}.6-7 --to fetched && grep -r . fetched/* | sort"
     ));
     assert_eq!(
         found.stdout,

@@ -33,7 +33,7 @@ fn results_come_back_without_credentials_until_they_are_cleaned() {
     assert_eq!(ran.ok().complains(&["101 files -> got"]).stdout, "hi\n");
     let exported = shell("millgrid job export last | tee job.toml").ok().stdout;
     assert!(exported.contains("\"res/\" = true"), "{exported}");
-    let id = shell("millgrid submit -f job.toml --fetch again; diff -r got again")
+    let id = shell("millgrid submit -f job.toml --fetch again; diff -r got/res again/res")
         .ok()
         .id();
 

@@ -58,6 +58,7 @@ mod outages;
 mod partitions;
 mod pools;
 mod preemption;
+mod provenance;
 mod queues;
 mod readme;
 mod reclaims;

@@ -1,134 +1,228 @@
-//! Downloads a job's files: by the grid's presigned URLs, or else with the caller's own credentials.
+//! Downloads a job's files page by page, and notes which attempt each came from.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::{Path, PathBuf},
-    time::Duration,
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, stream};
+use indicatif::ProgressBar;
+use proto::v1::{IndexRange, Job, ListResultsRequest, ListTasksRequest, ResultFile, Task};
+
+use super::{
+    directory::{Directory, Fetched, Place},
+    record::{FetchedAttempt, FetchedFile, Status},
+    transfer::{Transfer, Transfers},
 };
-
-use futures::{StreamExt, TryStreamExt, stream};
-use millgrid_aws::objects::EXECUTABLE;
-use millgrid_http::{StatusCode, presigned::PresignedClient};
-use proto::v1::{Job, ListResultsRequest, ResultFile};
-use tokio::sync::OnceCell;
-
 use crate::{
     commands::job::Object,
-    connection::{
-        context::Context,
-        s3::{Location, PartialFile},
-    },
+    connection::context::Context,
     failure::Failure,
-    local::destination,
     terminal::progress,
     tracking::results,
+    view::{out_of_date::OutOfDate, rows, some},
 };
 
 /// The number of concurrent downloads.
 const PARALLEL_DOWNLOADS: usize = 8;
-/// Further tries of one file, with a pause that doubles from [`FIRST_PAUSE`]: half a minute in all.
-const RETRIES: u32 = 7;
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
+/// The most tasks that one request names one by one.
+const NAMED_TASKS: usize = 200;
 
 /// The download of one job's files into a directory.
 pub(super) struct Downloader<'a> {
     pub job: &'a Job,
-    pub to: &'a Path,
+    pub directory: &'a Directory<'a>,
+    pub out_of_date: Option<&'a OutOfDate>,
     pub requester_pays: bool,
     pub grid: &'a client::Grid,
     pub context: &'a Context,
 }
 
-/// The files that the grid listed, and how many of them no longer exist.
+/// The answers of the grid during a download.
 #[derive(Default)]
-pub(super) struct Fetched {
+pub(super) struct Listed {
+    /// All files, including those that no longer exist.
     pub objects: Vec<Object>,
-    pub missing: u64,
+    /// The revisions under which the files' tasks have superseded results.
+    pub superseded_revisions: BTreeSet<u32>,
 }
 
-enum Transfer {
-    /// The file is written; with the object's ETag.
-    Done(Option<String>),
-    Missing,
-    /// S3 refuses the URL, which may have expired.
-    Denied,
-    /// A failure that may pass.
-    Broken(String),
+/// One page of files that is being downloaded.
+struct Page<'p> {
+    request: &'p ListResultsRequest,
+    files: &'p [ResultFile],
+    /// The files' tasks, by index.
+    tasks: &'p BTreeMap<u64, Task>,
+}
+
+/// The reasons to read a page again.
+#[derive(Default)]
+struct Obstacles {
+    is_denied: bool,
+    needs_copies: bool,
 }
 
 impl Downloader<'_> {
-    /// Downloads page by page, since the URLs of a page expire.
-    pub async fn all(&self, mut request: ListResultsRequest) -> Result<Fetched, Failure> {
-        let mut fetched = Fetched::default();
-        let mut settled = BTreeSet::new();
+    /// Downloads page by page, since the URLs of a page expire. Each file is in `fetched` as soon as it is written.
+    pub async fn all(
+        &self,
+        mut request: ListResultsRequest,
+        fetched: &mut Fetched,
+    ) -> Result<Listed, Failure> {
         let bar = progress::bar(
             !self.context.globals.quiet,
             0,
             "fetching {bytes}  {elapsed}",
         );
+        let mut listed = Listed::default();
+        let mut settled = BTreeSet::new();
         let mut uses_links = true;
+
         loop {
-            let mut page = results::page(&request, self.grid, self.context).await?;
+            let mut answer = results::page(&request, self.grid, self.context).await?;
             if !uses_links {
-                page.files
-                    .iter_mut()
-                    .for_each(|file| file.download_url.clear());
-            }
-            // Workers report the paths, so all are checked before any is written.
-            let mut wanted = BTreeMap::new();
-            for file in &page.files {
-                let path = self.path(file, request.failed)?;
-                // A file with several destinations is read where that needs no credentials.
-                if !settled.contains(&path)
-                    && (!wanted.contains_key(&path) || !file.download_url.is_empty())
-                {
-                    wanted.insert(path, file);
+                for file in &mut answer.files {
+                    file.download_url.clear();
+                    file.copy_download_url.clear();
                 }
             }
-            let before = settled.len();
-            let mut denied = false;
-            for (path, file, transfer) in self.transfer_all(wanted, &bar).await? {
-                match transfer {
-                    Transfer::Done(etag) => bar.suspend(|| self.note_overwrite(file, etag, &path)),
-                    Transfer::Missing => fetched.missing += 1,
-                    Transfer::Denied | Transfer::Broken(_) => {
-                        denied = true;
-                        continue;
-                    }
-                }
-                settled.insert(path);
+
+            let tasks = self.tasks_of(&answer.files).await?;
+            let page = Page {
+                request: &request,
+                files: &answer.files,
+                tasks: &tasks,
+            };
+            let settled_before = settled.len();
+            let obstacles = self.download(&page, &mut settled, fetched, &bar).await?;
+
+            // Most fetches need no copy, and signing their URLs takes the coordinator as long again.
+            if obstacles.needs_copies {
+                request.copies = true;
+                continue;
             }
-            if denied {
+            if obstacles.is_denied {
                 // The same page has new URLs. Fresh ones are refused where the coordinators may not read.
-                if settled.len() == before {
-                    bar.suspend(|| {
-                        self.context
-                            .note("S3 refuses the grid's links; trying your own AWS credentials")
-                    });
+                if settled.len() == settled_before {
+                    let note = "S3 refuses the grid's links; trying your own AWS credentials";
+                    bar.suspend(|| self.context.note(note));
                     uses_links = false;
                 }
                 continue;
             }
-            fetched.objects.extend(
-                page.files
-                    .into_iter()
-                    .map(|file| Object::new(self.job.id, file)),
-            );
-            if page.next_page_token.is_empty() {
-                return Ok(fetched);
+
+            let revisions = tasks.values().flat_map(|task| &task.superseded_revisions);
+            listed.superseded_revisions.extend(revisions);
+            for file in answer.files {
+                if status_of(&file, &request) == Status::Current {
+                    fetched.current_attempts.insert(file.index, file.attempt);
+                }
+                listed.objects.push(Object::new(self.job.id, file));
             }
-            request.page_token = page.next_page_token;
+
+            if answer.next_page_token.is_empty() {
+                fetched.is_finished = true;
+                return Ok(listed);
+            }
+            request.page_token = answer.next_page_token;
             settled.clear();
         }
     }
 
-    fn path(&self, file: &ResultFile, failed: bool) -> Result<PathBuf, Failure> {
-        let is_array = self.job.task_count > 1
-            || self
-                .job
-                .spec
-                .as_ref()
-                .is_some_and(|spec| spec.array.is_some());
+    /// The tasks of some files, with their rows and attempts.
+    async fn tasks_of(&self, files: &[ResultFile]) -> Result<BTreeMap<u64, Task>, Failure> {
+        let indexes: BTreeSet<u64> = files.iter().map(|file| file.index).collect();
+        let ranges = Vec::from_iter(indexes.into_iter().map(|index| IndexRange {
+            first: index,
+            last: index,
+            step: 1,
+        }));
+
+        let mut tasks = BTreeMap::new();
+        for ranges in ranges.chunks(NAMED_TASKS) {
+            let request = ListTasksRequest {
+                job_id: self.job.id,
+                ranges: ranges.to_vec(),
+                rows: true,
+                attempts: true,
+                ..ListTasksRequest::default()
+            };
+            let pages = self.grid.jobs().each_page_of_tasks(request, |page| {
+                tasks.extend(page.into_iter().map(|task| (task.index, task)));
+                true
+            });
+            pages.await?;
+        }
+        Ok(tasks)
+    }
+
+    /// Downloads the files of a page that aren't `settled` yet.
+    async fn download(
+        &self,
+        page: &Page<'_>,
+        settled: &mut BTreeSet<Place>,
+        fetched: &mut Fetched,
+        bar: &ProgressBar,
+    ) -> Result<Obstacles, Failure> {
+        let wanted = self.wanted(page, settled)?;
+        for place in wanted.keys() {
+            self.directory.make_way(place);
+        }
+
+        let transfers =
+            &Transfers::new(page.request, page.files, self.requester_pays, self.context)?;
+        let mut outcomes = stream::iter(wanted)
+            .map(|(place, file)| async move {
+                let transfer = transfers.fetch(file, &place).await;
+                (place, file, transfer)
+            })
+            .buffer_unordered(PARALLEL_DOWNLOADS);
+
+        let mut obstacles = Obstacles::default();
+        while let Some((place, file, transfer)) = outcomes.next().await {
+            match transfer? {
+                Transfer::Done(written) => {
+                    bar.inc(written.size);
+                    if written.overwritten {
+                        bar.suspend(|| self.note_overwrite(file, &place));
+                    }
+                    self.add(page, file, written, fetched);
+                }
+                Transfer::Overwritten if !page.request.copies => {
+                    obstacles.needs_copies = true;
+                    continue;
+                }
+                Transfer::Missing | Transfer::Overwritten => {
+                    fetched.missing.insert(place.name.clone());
+                }
+                Transfer::Denied => {
+                    obstacles.is_denied = true;
+                    continue;
+                }
+            }
+            settled.insert(place);
+        }
+        Ok(obstacles)
+    }
+
+    /// The files of a page by their places. Workers report the paths, so all are checked before any is written.
+    fn wanted<'p>(
+        &self,
+        page: &Page<'p>,
+        settled: &BTreeSet<Place>,
+    ) -> Result<BTreeMap<Place, &'p ResultFile>, Failure> {
+        let mut wanted = BTreeMap::new();
+        for file in page.files {
+            let place = self.place(file, page.request.failed)?;
+            // A file with several destinations is read where that needs no credentials.
+            let is_better = !wanted.contains_key(&place) || !file.download_url.is_empty();
+            if is_better && !settled.contains(&place) {
+                wanted.insert(place, file);
+            }
+        }
+        Ok(wanted)
+    }
+
+    fn place(&self, file: &ResultFile, failed: bool) -> Result<Place, Failure> {
+        let spec = self.job.spec.as_ref();
+        let is_array = self.job.task_count > 1 || spec.is_some_and(|spec| spec.array.is_some());
         let task = if is_array {
             format!("{}/", file.index)
         } else {
@@ -139,117 +233,57 @@ impl Downloader<'_> {
         } else {
             String::new()
         };
-        destination::below(self.to, &format!("{task}{attempt}{}", file.path))
+        self.directory
+            .place(&format!("{task}{attempt}{}", file.path))
     }
 
-    async fn transfer_all<'f>(
-        &self,
-        files: BTreeMap<PathBuf, &'f ResultFile>,
-        bar: &indicatif::ProgressBar,
-    ) -> Result<Vec<(PathBuf, &'f ResultFile, Transfer)>, Failure> {
-        let signed = files.values().find(|file| !file.download_url.is_empty());
-        let client = signed
-            .map(|file| PresignedClient::at(&file.download_url))
-            .transpose();
-        let client = &client.map_err(|failure| Failure::local(failure.to_string()))?;
-        let paid = files
-            .values()
-            .filter(|_| self.requester_pays)
-            .filter_map(|file| location(file).ok());
-        // A caller without AWS credentials never gets as far as looking for some.
-        let store = &OnceCell::new();
-        let paid = &BTreeSet::from_iter(paid.map(|location| location.bucket));
-        let transfers = files.into_iter().map(|(path, file)| async move {
-            let transfer = match client.as_ref().filter(|_| !file.download_url.is_empty()) {
-                Some(client) => get_with_retries(client, file, &path).await?,
-                None => {
-                    let store = store
-                        .get_or_init(async || self.context.s3().await.paying_for(paid.clone()))
-                        .await;
-                    Transfer::Done(store.get(&location(file)?, &path).await?)
-                }
-            };
-            bar.inc(if let Transfer::Done(_) = transfer {
-                file.size
-            } else {
-                0
-            });
-            Ok((path, file, transfer))
-        });
-        stream::iter(transfers)
-            .buffer_unordered(PARALLEL_DOWNLOADS)
-            .try_collect()
-            .await
+    /// Adds a file that was written to the entry of its attempt.
+    fn add(&self, page: &Page<'_>, file: &ResultFile, written: FetchedFile, fetched: &mut Fetched) {
+        let attempt = fetched
+            .attempts
+            .entry((file.index, file.attempt))
+            .or_insert_with(|| self.attempt_of(page, file));
+        attempt.files.push(written);
     }
 
-    fn note_overwrite(&self, file: &ResultFile, found: Option<String>, path: &Path) {
-        if !file.etag.is_empty()
-            && found.is_some_and(|found| found.trim_matches('"') != file.etag.trim_matches('"'))
-        {
-            let url = &file.url;
-            let path = path.display();
-            self.context.note(&format!(
-                "{url} was overwritten after it was published: `{path}` has the newer content"
-            ));
+    fn attempt_of(&self, page: &Page<'_>, file: &ResultFile) -> FetchedAttempt {
+        let task = page.tasks.get(&file.index);
+        let mut attempts = task.into_iter().flat_map(|task| &task.attempts);
+        let attempt = attempts.find(|attempt| attempt.number == file.attempt);
+        let if_latest = task.filter(|task| task.attempt == file.attempt);
+
+        let status = status_of(file, page.request);
+        let is_out_of_date = self.out_of_date.is_some_and(|all| all.includes(file.index));
+        let spec = self.job.spec.as_ref();
+
+        FetchedAttempt {
+            index: file.index,
+            attempt: file.attempt,
+            revision: file.revision.or(attempt.map(|attempt| attempt.revision)),
+            parameters: task.and_then(|task| rows::json(&task.row)),
+            status,
+            out_of_date: is_out_of_date && status == Status::Current,
+            reused_from: if_latest.and_then(|task| some(task.reused_job_id)),
+            resumed: file.attempt > 1 && spec.is_some_and(|spec| spec.checkpoint.is_some()),
+            files: Vec::new(),
         }
+    }
+
+    fn note_overwrite(&self, file: &ResultFile, place: &Place) {
+        let url = &file.url;
+        let path = place.path.display();
+        self.context.note(&format!(
+            "{url} was overwritten after it was published: `{path}` has the newer content"
+        ));
     }
 }
 
-fn location(file: &ResultFile) -> Result<Location, Failure> {
-    Location::parse(&file.url)?
-        .ok_or_else(|| Failure::local(format!("`{}` is not on S3", file.url)))
-}
-
-async fn get_with_retries(
-    client: &PresignedClient,
-    file: &ResultFile,
-    path: &Path,
-) -> Result<Transfer, Failure> {
-    let mut retries = 0;
-    loop {
-        match get(client, &file.download_url, path).await? {
-            Transfer::Broken(why) if retries == RETRIES => {
-                return Err(Failure::unavailable(format!("can't download `{}`: {why}", file.path)).hint(
-                    "downloads come straight from the grid's S3 endpoint; check that this machine can reach it",
-                ));
-            }
-            Transfer::Broken(_) => tokio::time::sleep(FIRST_PAUSE * 2_u32.pow(retries)).await,
-            other => return Ok(other),
-        }
-        retries += 1;
-    }
-}
-
-async fn get(client: &PresignedClient, url: &str, path: &Path) -> Result<Transfer, Failure> {
-    let mut download = match client.get(url).await {
-        Ok(download) => download,
-        Err(failure) => return Ok(Transfer::Broken(failure.to_string())),
-    };
-    match download.status() {
-        StatusCode::OK => {}
-        StatusCode::NOT_FOUND => return Ok(Transfer::Missing),
-        // S3 answers 400 to an expired token.
-        StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN => return Ok(Transfer::Denied),
-        status => {
-            return Ok(Transfer::Broken(format!(
-                "{} answers {status}",
-                client.host()
-            )));
-        }
-    }
-    let mut partial = PartialFile::create(
-        path,
-        download.header(&format!("x-amz-meta-{EXECUTABLE}")) == Some("true"),
-    )?;
-    loop {
-        match download.piece().await {
-            Ok(Some(piece)) => partial.append(&piece)?,
-            Ok(None) => {
-                return partial
-                    .finish()
-                    .map(|()| Transfer::Done(download.header("etag").map(str::to_owned)));
-            }
-            Err(failure) => return Ok(Transfer::Broken(failure.to_string())),
-        }
+fn status_of(file: &ResultFile, request: &ListResultsRequest) -> Status {
+    if request.failed {
+        Status::Failed
+    } else if file.superseded {
+        Status::Superseded
+    } else {
+        Status::Current
     }
 }

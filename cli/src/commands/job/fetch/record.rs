@@ -1,0 +1,259 @@
+//! The hidden file in which a fetched directory records where its files came from (`docs/reference/files.md`).
+//!
+//! The record has no time of its own, so fetching the same results again leaves it as it is.
+
+use std::{
+    fs::{self, File},
+    io::{self, BufReader, Read},
+    path::Path,
+};
+
+use proto::v1;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::{
+    connection::s3::PartialFile,
+    failure::Failure,
+    view::{
+        some, text,
+        times::{Moment, moment},
+    },
+};
+
+/// The record's name in a fetched directory.
+pub(super) const NAME: &str = ".millgrid-fetch.json";
+const SCHEMA: &str = "millgrid/fetch/v1";
+/// The largest record that is read: that of about three million files.
+const MAX_RECORD_BYTES: u64 = 1 << 30;
+
+/// All files that fetches have written into one directory, and that are still there.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Record {
+    schema: String,
+    pub jobs: Vec<FetchedJob>,
+}
+
+/// A job with files in the directory.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct FetchedJob {
+    /// The cluster id of the grid that the job was last fetched from.
+    grid: Option<String>,
+    pub job_id: u64,
+    pub name: String,
+    create_time: Moment,
+    /// The command, with its placeholders.
+    command: Vec<String>,
+    /// The code of each revision.
+    revisions: Vec<Code>,
+    /// The table of parameters.
+    pub table: Option<FetchedFile>,
+    pub tasks: Vec<FetchedAttempt>,
+}
+
+/// The project and the image of one revision. It has no variables, whose values may be secret.
+#[derive(Debug, Serialize, Deserialize)]
+struct Code {
+    number: u32,
+    project_hash: Option<String>,
+    git_commit: Option<String>,
+    git_dirty: Option<bool>,
+    image: Option<String>,
+}
+
+/// An attempt with files in the directory.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct FetchedAttempt {
+    pub index: u64,
+    pub attempt: u32,
+    pub revision: Option<u32>,
+    /// The task's row of a sweep.
+    pub parameters: Option<Box<RawValue>>,
+    pub status: Status,
+    pub out_of_date: bool,
+    /// The job whose outputs the task took instead of running.
+    pub reused_from: Option<u64>,
+    /// Whether the attempt may have continued from the checkpoint of an earlier one.
+    pub resumed: bool,
+    pub files: Vec<FetchedFile>,
+}
+
+/// The standing of an attempt's files, as of the last fetch that included its task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Status {
+    /// The files are their task's result.
+    Current,
+    /// The task has been retried since.
+    Superseded,
+    /// The attempt failed or was cancelled, and left these files.
+    Failed,
+}
+
+/// A file as a fetch wrote it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct FetchedFile {
+    /// The path below the directory.
+    pub path: String,
+    pub size: u64,
+    pub blake3: String,
+    /// Whether the object had been overwritten on S3, so that the content isn't the attempt's.
+    pub overwritten: bool,
+}
+
+/// A file that is being written, and will be recorded.
+pub(super) struct NewFile<'a> {
+    partial: PartialFile<'a>,
+    hasher: blake3::Hasher,
+}
+
+impl Default for Record {
+    fn default() -> Self {
+        Self {
+            schema: SCHEMA.to_owned(),
+            jobs: Vec::new(),
+        }
+    }
+}
+
+impl Record {
+    /// Reads a directory's record; `None` if it has none.
+    pub fn read(directory: &Path) -> io::Result<Option<Self>> {
+        let path = directory.join(NAME);
+        let Ok(found) = fs::symlink_metadata(&path) else {
+            return Ok(None);
+        };
+        if !found.is_file() {
+            return Err(io::Error::other("it isn't a regular file"));
+        }
+
+        let content = BufReader::new(File::open(&path)?.take(MAX_RECORD_BYTES));
+        let record: Self = serde_json::from_reader(content)?;
+        if record.schema != SCHEMA {
+            return Err(io::Error::other("it is of another release"));
+        }
+        Ok(Some(record))
+    }
+
+    /// Replaces a directory's record.
+    pub fn write(&self, directory: &Path) -> Result<(), Failure> {
+        let path = directory.join(NAME);
+        let mut json = serde_json::to_vec_pretty(self)
+            .map_err(|error| Failure::file("write", &path, &io::Error::from(error)))?;
+        json.push(b'\n');
+
+        let mut file = PartialFile::create(&path, false)?;
+        file.append(&json)?;
+        file.finish()
+    }
+}
+
+impl FetchedJob {
+    /// A job without any files yet.
+    pub fn new(job: &v1::Job, grid: Option<String>) -> Self {
+        let spec = job.spec.as_deref();
+        let revisions = if job.revisions.is_empty() {
+            Vec::from_iter(spec.map(Code::of_spec))
+        } else {
+            job.revisions.iter().map(Code::of_revision).collect()
+        };
+
+        Self {
+            grid,
+            job_id: job.id,
+            name: job.name.clone(),
+            create_time: moment(job.create_time),
+            command: spec.map(|spec| spec.command.clone()).unwrap_or_default(),
+            revisions,
+            table: None,
+            tasks: Vec::new(),
+        }
+    }
+
+    /// Whether two entries are of one job. Another grid may have the same number, and a restore changes a grid's id.
+    pub fn is_same_job(&self, other: &Self) -> bool {
+        self.job_id == other.job_id && self.create_time == other.create_time
+    }
+
+    /// All files of the job.
+    pub fn files(&self) -> impl Iterator<Item = &FetchedFile> {
+        let of_tasks = self.tasks.iter().flat_map(|task| &task.files);
+        of_tasks.chain(&self.table)
+    }
+
+    /// Forgets the files that `keep` rejects, and the attempts that then have none.
+    pub fn retain_files(&mut self, mut keep: impl FnMut(&FetchedFile) -> bool) {
+        self.table.take_if(|table| !keep(table));
+        for task in &mut self.tasks {
+            task.files.retain(&mut keep);
+        }
+        self.tasks.retain(|task| !task.files.is_empty());
+    }
+}
+
+impl Code {
+    /// The code of a job that no retry has changed.
+    fn of_spec(spec: &v1::JobSpec) -> Self {
+        let project = spec.project().cloned().unwrap_or_default();
+        Self::of_revision(&v1::Revision {
+            project_hash: project.hash,
+            git_commit: project.git_commit,
+            git_dirty: project.git_dirty,
+            image: spec.image.clone().unwrap_or_default().reference,
+            ..v1::Revision::default()
+        })
+    }
+
+    fn of_revision(revision: &v1::Revision) -> Self {
+        let git_commit = text(&revision.git_commit);
+        Self {
+            number: revision.number,
+            project_hash: some(hex::encode(&revision.project_hash)),
+            git_dirty: git_commit.is_some().then_some(revision.git_dirty),
+            git_commit,
+            image: text(&revision.image),
+        }
+    }
+}
+
+impl FetchedFile {
+    /// Whether there is a regular file at this path, with the content that the fetch wrote.
+    pub fn is_unchanged_at(&self, path: &Path) -> bool {
+        let has_size = fs::symlink_metadata(path)
+            .is_ok_and(|found| found.is_file() && found.len() == self.size);
+        if !has_size {
+            return false;
+        }
+
+        let mut hasher = blake3::Hasher::new();
+        let read = File::open(path).and_then(|file| hasher.update_reader(file).map(drop));
+        read.is_ok() && hasher.finalize().to_hex().as_str() == self.blake3
+    }
+}
+
+impl<'a> NewFile<'a> {
+    /// Begins a file, and creates its directory.
+    pub fn create(path: &'a Path, is_executable: bool) -> Result<Self, Failure> {
+        Ok(Self {
+            partial: PartialFile::create(path, is_executable)?,
+            hasher: blake3::Hasher::new(),
+        })
+    }
+
+    /// Adds bytes.
+    pub fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.hasher.update(bytes);
+        self.partial.append(bytes)
+    }
+
+    /// Makes the file appear. `name` is its path below the fetched directory.
+    pub fn finish(self, name: &str) -> Result<FetchedFile, Failure> {
+        self.partial.finish()?;
+        Ok(FetchedFile {
+            path: name.to_owned(),
+            size: self.hasher.count(),
+            blake3: self.hasher.finalize().to_hex().to_string(),
+            overwritten: false,
+        })
+    }
+}
