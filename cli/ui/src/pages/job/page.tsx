@@ -20,6 +20,7 @@ import { FlowGraph } from "../flow/graph";
 import { labelHref } from "../jobs/table";
 import { TimelineCard } from "../timeline/card";
 import { JobLogs } from "./logs";
+import { OutOfDate } from "./out-of-date";
 import { Overview } from "./overview";
 import { Results } from "./results";
 import { describeRevision } from "./revisions";
@@ -69,6 +70,7 @@ export function JobPage({ id, tab }: { id: bigint; tab: string | undefined }) {
           <>
             <BudgetWarnings budgets={job.budgetWarnings} />
             <Summary job={job} />
+            <OutOfDate job={job} />
             <Choices label="Job" kind="tabs" choices={choices} />
             <View job={job} />
           </>

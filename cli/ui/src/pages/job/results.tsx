@@ -76,11 +76,16 @@ export function Results({ job }: { job: Job }) {
       ) : (
         <BadIndexes />
       )}
-      {failed && <Omission>The files of a failed attempt are kept for a day.</Omission>}
+      {failed && <Omission>The files of a failed or cancelled attempt are kept for a day.</Omission>}
       {!failed && others.length > 0 && (
         <Omission>
           No results from {counted(total(job.tasks, others), "task")}:{" "}
           {others.map((state) => `${count(total(job.tasks, [state]))} ${state}`).join(", ")}.
+        </Omission>
+      )}
+      {!failed && job.revisions.length > 0 && (
+        <Omission>
+          Results that a retry has superseded are not listed. To download them, add <code>--revision N</code>.
         </Omission>
       )}
     </Card>
@@ -145,6 +150,11 @@ function FileTable({ jobId, files, failed }: { jobId: bigint; files: ListedFile[
         { title: "Task", cell: ({ index }) => <a href={taskHref(jobId, index)}>{`${jobId}.${index}`}</a> },
         { title: "File", class: "grow", cell: (file) => <Download {...file} /> },
         failed && { title: "Attempt", class: "number", cell: ({ attempt }) => attempt },
+        files.some(({ revision }) => revision) && {
+          title: "Revision",
+          class: "number",
+          cell: ({ revision }) => revision,
+        },
         { title: "Size", class: "number", cell: ({ size }) => bytes(size) },
         files.some((file) => !file.downloadUrl) && {
           title: "Object",

@@ -12,6 +12,10 @@ export const findRevision = (job: Job | undefined, number: number) =>
 const project = ({ projectHash }: Revision) =>
   Array.from(projectHash.subarray(0, 6), (byte) => byte.toString(16).padStart(2, "0")).join("");
 
+/** A project's git commit, marked if the project differed from it; empty without one. */
+export const commit = ({ gitCommit, gitDirty }: { gitCommit: string; gitDirty: boolean }) =>
+  gitCommit && gitCommit.slice(0, 12) + (gitDirty ? " (dirty)" : "");
+
 const timeLimit = ({ timeLimit }: Revision) => (seconds(timeLimit) > 0 ? span(seconds(timeLimit)) : "none");
 
 /** The variables that differ between two revisions. Their values may be passwords, and are left out. */
@@ -52,6 +56,7 @@ export function Revisions({ job }: { job: Job }) {
           { title: "Resources", cell: (one) => resources(one.resources) },
           { title: "Time limit", cell: timeLimit },
           revisions.some(project) && { title: "Project", cell: (one) => <code>{project(one) || DASH}</code> },
+          revisions.some(commit) && { title: "Commit", cell: (one) => <code>{commit(one) || DASH}</code> },
           revisions.some((one) => one.image) && { title: "Image", cell: (one) => one.image || DASH },
           revisions.some(changed) && { title: "Changed variables", cell: (one) => changed(one) || DASH },
         ]}

@@ -14,7 +14,7 @@ import { Empty } from "../../parts/placeholders";
 import { jobHref } from "../../route";
 import { shellWords } from "../../shell-words";
 import { condition } from "../flow/model";
-import { Revisions } from "./revisions";
+import { commit, Revisions } from "./revisions";
 
 const MAX_LISTED = 100;
 
@@ -152,6 +152,7 @@ function Settings({ spec, isCall }: { spec: JobSpec; isCall: boolean }) {
         ["Inputs", list(spec.inputs.map(({ source, path }) => `${source} → ${path}`))],
         ["Files", !isCall && list(spec.files.map(({ path, blob }) => `${path} (${bytes(blob?.size ?? 0)})`))],
         ["Archives", list(spec.archives.map(({ path, size }) => `${path} (${bytes(size)})`))],
+        ["Commit", spec.archives.map(commit).find(Boolean)],
         [
           "Outputs",
           !isCall && list(spec.outputs.map(({ glob, prefix, toGrid }) => `${glob} → ${toGrid ? "the grid" : prefix}`)),

@@ -15,6 +15,7 @@ import { Loaded, Sentence } from "../../parts/placeholders";
 import { Table } from "../../parts/table";
 import { href, hrefWith, jobHref } from "../../route";
 import { outcome, taskState } from "../../states";
+import { OutOfDate } from "../job/out-of-date";
 import { reported, useJob } from "../job/page";
 import { hasResults, TaskFiles, WrittenFiles } from "../job/results";
 import { describeRevision, findRevision } from "../job/revisions";
@@ -57,10 +58,12 @@ function Details({ job, task }: { job: Job | undefined; task: Task }) {
   const of = (limit: number | bigint | undefined, format: (limit: number) => string) =>
     limit ? ` of ${format(Number(limit))}` : "";
   const showsFiles = job && hasResults(job) && mayRead(job);
+  const mayHaveLeftFiles = state === "failed" || state === "cancelled" || task.attempt > 1;
   const logs = ["logs", `${jobId}.${index}`, ...(attempt === task.attempt ? [] : ["--attempt", `${attempt}`])];
   return (
     <>
       {job && (state === "queued" || state === "waiting") && <WhyWaiting job={job} index={index} />}
+      {job && state === "succeeded" && <OutOfDate job={job} index={index} />}
       <div class="with-side">
         <LogViewer sources={job && (attempt > 0 ? [{ jobId, index, attempt, called: calledFunction(job) }] : [])}>
           <AttemptSelect latest={task.attempt} />
@@ -105,6 +108,7 @@ function Details({ job, task }: { job: Job | undefined; task: Task }) {
                   ["Revision", task.attempt > 0 && describeRevision(job, task.revision)],
                   ["Image", task.imageDigest],
                   ["Outputs", task.publishing && "being published"],
+                  ["Superseded results", task.supersededRevisions.map((number) => `revision ${number}`).join(", ")],
                 ]}
               />
               {job && <WrittenFiles job={job} task={task} />}
@@ -140,7 +144,7 @@ function Details({ job, task }: { job: Job | undefined; task: Task }) {
         </Card>
       )}
       {showsFiles && state === "succeeded" && <TaskFiles task={task} failed={false} />}
-      {showsFiles && (state === "failed" || task.attempt > 1) && <TaskFiles key={state} task={task} failed />}
+      {showsFiles && mayHaveLeftFiles && <TaskFiles key={state} task={task} failed />}
     </>
   );
 }
