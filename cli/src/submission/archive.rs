@@ -1,5 +1,6 @@
 //! Local directories and large files, which go to S3 as archives that are named by their hash.
 
+mod commit;
 mod content;
 mod ignored;
 mod listing;
@@ -24,7 +25,7 @@ use proto::{
 };
 
 pub use self::ignored::lines_to_ship;
-use self::{content::Content, listing::Listing};
+use self::{commit::Commit, content::Content, listing::Listing};
 use crate::{connection::context::Context, failure::Failure, terminal::progress, view};
 
 /// An archive of this size gets a note when it is uploaded.
@@ -105,6 +106,7 @@ impl Archives {
             .into_iter()
             .map(|(source, listing)| hash(source, listing, context));
         let mut packed = hashed.collect::<Result<Vec<HashedArchive>, Failure>>()?;
+        let commits: Vec<Commit> = packed.iter().map(HashedArchive::commit).collect();
         for (spec, used) in uses {
             spec.archives
                 .extend(used.into_iter().map(|(position, path)| {
@@ -114,6 +116,8 @@ impl Archives {
                         size: listing.size,
                         path,
                         format: listing.format.into(),
+                        git_commit: commits[position].hash.clone(),
+                        git_dirty: commits[position].is_dirty,
                     }
                 }));
         }
@@ -156,6 +160,14 @@ impl Archives {
 }
 
 impl HashedArchive {
+    /// The commit of a project; the default for any other archive.
+    fn commit(&self) -> Commit {
+        if !self.source.is_project() {
+            return Commit::default();
+        }
+        Commit::of(&self.listing).unwrap_or_default()
+    }
+
     /// A sentence such as "`data` (3 files, 120.00 MiB) would be uploaded".
     fn describe(&self, fate: &str) -> String {
         let name = self.source.local.display();

@@ -73,7 +73,7 @@ async fn left_files(job_id: u64, task: &Task, grid: &client::Grid) -> Option<Vec
         job_id,
         ranges: only(task.index),
         failed: true,
-        page_token: String::new(),
+        ..ListResultsRequest::default()
     };
 
     let mut paths = Vec::new();

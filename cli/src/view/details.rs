@@ -8,6 +8,7 @@ use unicode_truncate::UnicodeTruncateStr;
 use super::{
     advice::Advice,
     job, or_dash,
+    out_of_date::OutOfDate,
     rows::Failures,
     usage::{self, Usage},
 };
@@ -31,6 +32,8 @@ pub struct JobDetails {
     pub advice: Vec<Advice>,
     /// The current usage of running tasks.
     pub live: Vec<TaskUsage>,
+    /// The results whose inputs have changed since their tasks ran.
+    pub out_of_date: Option<OutOfDate>,
 }
 
 impl JobDetails {
@@ -55,6 +58,7 @@ impl JobDetails {
         }
         facts.extend(usage::live(&self.live).map(|words| ("using", words)));
         facts.extend(self.usage.facts(job));
+        facts.extend(self.out_of_date.iter().map(|one| ("warning", one.words())));
         let mut lines = vec![title(job, columns)];
         for (name, value) in facts {
             // Only a command has lines of its own. They are marked as a shell marks them, so none can pass for a fact.

@@ -132,6 +132,7 @@ impl State {
                 None
             },
             job_state: job.state() as i32,
+            out_of_date: None,
             attempts,
             attempts_index,
             evicted_for: job

@@ -481,6 +481,30 @@ impl Job {
         self.tasks.facts(ordinal, self.created_ms)
     }
 
+    /// A task's last publication. A retry may have superseded it: see [`Self::is_result`].
+    pub fn last_published(&self, ordinal: u32) -> Option<Published> {
+        self.extra.as_deref()?.outputs.get(ordinal)
+    }
+
+    /// Whether a publication is its task's result: the task has succeeded, and by that very attempt.
+    pub fn is_result(&self, ordinal: u32, published: &Published) -> bool {
+        self.tasks.place(ordinal) == TaskPhase::Succeeded
+            && self.tasks.newest_attempt(ordinal) == published.attempt
+    }
+
+    /// The revision of a publication. Older rules record it only with the attempt, which may be forgotten.
+    pub fn revision_of_outputs(&self, ordinal: u32, published: &Published) -> Option<u32> {
+        if self.revision() == 0 {
+            return Some(0);
+        }
+
+        published.revision.or_else(|| {
+            let mut facts = self.facts(ordinal).into_iter();
+            let fact = facts.find(|fact| fact.attempt == published.attempt)?;
+            Some(fact.revision)
+        })
+    }
+
     /// The node whose end made a multi-node job fail.
     pub fn failed_node(&self) -> Option<u32> {
         let has_failed = self.settings.nodes() > 0 && self.state() == JobState::Failed;

@@ -65,5 +65,5 @@ pub use submission::requests::Note;
 pub use submission::schedules::ScheduleOutcome;
 pub use view::{
     Backlog, Grouping, Instruction, JobFilter, JobSubmissionView, JobVersion, LogLocation, Page,
-    SessionView, TimelineQuery, Totals,
+    ResultChange, SessionView, TaskOutputs, TimelineQuery, Totals,
 };

@@ -3,12 +3,14 @@
 mod grid;
 mod insights;
 mod jobs;
+mod results;
 mod revisions;
 mod tasks;
 mod totals;
 
 pub use self::grid::Backlog;
 pub use self::insights::{Grouping, JobVersion, TimelineQuery};
+pub use self::results::{ResultChange, TaskOutputs};
 pub(crate) use self::tasks::state_of;
 pub use self::totals::Totals;
 

@@ -81,6 +81,9 @@ fn fit_manifest(state: &State, manifest: &mut Manifest) {
         .floor_char_boundary(limits::DETAIL_BYTES);
     manifest.not_reused.truncate(end);
 
+    if !state.has(Feature::AttemptResults) {
+        manifest.unwritten_count = 0;
+    }
     if !state.has(Feature::CompleteOutputs) {
         manifest.not_reused.clear();
         manifest.key_fingerprints.clear();

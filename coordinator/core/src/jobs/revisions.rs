@@ -215,6 +215,10 @@ pub(crate) fn list(state: &State, job: u64, may_read: bool) -> Vec<Revision> {
             .project()
             .map(|project| project.hash.clone())
             .unwrap_or_default();
+        if let Some(project) = spec.project() {
+            revision.git_commit.clone_from(&project.git_commit);
+            revision.git_dirty = project.git_dirty;
+        }
         revision.image = spec
             .image
             .as_ref()

@@ -108,6 +108,11 @@ impl Spec {
         steps::resolve(&mut spec, job);
         // The next leader may be of an older release, which ends the stream of a worker that asks for input.
         spec.takes_input &= state.has(Feature::MachineSessions);
+        // The same project under another commit must have the same key for reuse.
+        for archive in &mut spec.archives {
+            archive.git_commit.clear();
+            archive.git_dirty = false;
+        }
         // The worker gets its own row with each grant; the whole table it has no use for.
         let rows = spec.array.take().and_then(|array| array.rows);
 

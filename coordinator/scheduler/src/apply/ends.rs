@@ -145,6 +145,7 @@ impl Transition<'_> {
                 .push(Event::PublicationAssigned { session, key });
         }
 
+        self.state.withdraw_reuse(&key);
         self.state.store_attempt_end(ending, end);
         self.touch_tasks(key.job_id, key.ordinal, 1);
 

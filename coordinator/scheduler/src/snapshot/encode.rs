@@ -471,12 +471,7 @@ pub(crate) fn chunk_of(number: u32, chunk: &Chunk) -> state_tasks::Chunk {
 }
 
 pub(crate) fn published_of(ordinal: u32, published: Published) -> state_tasks::Published {
-    state_tasks::Published {
-        ordinal,
-        attempt: published.attempt,
-        manifest: Some(published.manifest),
-        etags: published.etags,
-    }
+    published.into_message(ordinal)
 }
 
 fn record_of(ordinal: u32, record: &Record) -> state_tasks::Record {

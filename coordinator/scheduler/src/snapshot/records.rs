@@ -41,17 +41,10 @@ pub(crate) fn read_settings(terms: &JobTerms) -> Result<JobSettings, SnapshotErr
 pub(crate) fn read_published(
     output: state_tasks::Published,
 ) -> Result<(u32, Published), SnapshotError> {
-    let manifest = output
-        .manifest
-        .ok_or(SnapshotError("outputs without a manifest"))?;
-    Ok((
-        output.ordinal,
-        Published {
-            attempt: output.attempt,
-            manifest,
-            etags: output.etags,
-        },
-    ))
+    if output.manifest.is_none() {
+        return Err(SnapshotError("outputs without a manifest"));
+    }
+    Ok((output.ordinal, output.into()))
 }
 
 pub(crate) fn read_job(

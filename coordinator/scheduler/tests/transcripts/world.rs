@@ -425,6 +425,16 @@ impl World {
                 format!("{:?}", state.logs(job, ordinal.unwrap_or(0), attempt))
             }
             "outputs" => render::published(state.published(job, ordinal.unwrap_or(0))),
+            "result" => {
+                let ordinal = ordinal.unwrap_or(0);
+                let outputs = match line.number("revision") {
+                    Some(revision) => state.outputs_of_revision(job, ordinal, revision as u32),
+                    None => state.result(job, ordinal),
+                };
+                let is_superseded = outputs.as_ref().is_some_and(|one| one.is_superseded);
+                let mark = if is_superseded { " superseded" } else { "" };
+                render::published(outputs.map(|one| (one.attempt, one.manifest, one.etags))) + mark
+            }
             "unsent" => {
                 let name = line.get("destination").unwrap_or("events");
                 let outbox = state.outbox(

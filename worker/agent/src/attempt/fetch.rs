@@ -7,7 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use proto::{archives::PROJECT_PATH, v1::Cause};
+use proto::{
+    archives::PROJECT_PATH,
+    v1::{Cause, Output},
+};
 use tokio::sync::mpsc;
 use worker_core::{AttemptError, Key, Task};
 
@@ -26,7 +29,7 @@ use crate::{
     image::ImageRequest,
     node::Place,
     session::{blobs::Blobs, connection::Coordinators},
-    stage::{ResolvedInput, Stage, StageFailure},
+    stage::{ResolvedInput, ResolvedOutput, Stage, StageFailure, staged_files::FilledDirectory},
 };
 
 /// An attempt whose directory is made, and the sources of all that it still needs.
@@ -118,7 +121,28 @@ impl Fetch {
                 .map_err(|error| system("find an address for the node", &error))?;
             ready.place = Some(Box::new(place));
         }
+
+        self.note_staged_files(&ready.outputs).await?;
         Ok(ready)
+    }
+
+    /// Notes the files that match an output already, so that they aren't taken for the task's.
+    async fn note_staged_files(&self, outputs: &[Output]) -> Result<(), AttemptError> {
+        let spec = self.plan.spec();
+        let may_resume = self.task.key.attempt > 1;
+        let checkpoint = spec.checkpoint.as_ref().filter(|_| may_resume);
+
+        let filled = FilledDirectory {
+            directory: self.paths.directory.clone(),
+            user: self.paths.task_user.as_ref().map_or(0, |user| user.user()),
+            outputs: outputs
+                .iter()
+                .map(|output| ResolvedOutput::new(output, spec.current_staging))
+                .collect(),
+            resumed: checkpoint.map(|checkpoint| PathBuf::from(&checkpoint.path)),
+        };
+        let noted = filled.note_staged_files().await;
+        noted.map_err(|error| system("note the task's staged files", &error))
     }
 
     /// Places the files that came with the job: the project, local files, and then other archives. The files of its fork

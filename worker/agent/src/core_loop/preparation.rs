@@ -5,7 +5,7 @@ use std::{io, path::Path, sync::Arc};
 use futures::FutureExt;
 use worker_core::{AttemptError, Key, Task};
 
-use super::{Agent, Event, work::QUICK_FILES};
+use super::{Agent, Event, superseded::keep_before_reuse, work::QUICK_FILES};
 use crate::{
     attempt::{
         destinations::Destinations,
@@ -129,7 +129,11 @@ impl Agent {
             events: self.events.clone(),
         };
         let preparation = match lookup {
-            Some(lookup) => lookup.or_prepare(Box::pin(fetch.run(ready))).boxed(),
+            Some(lookup) => {
+                let earlier = self.earlier_outputs(key, &ready.outputs);
+                let looked_up = lookup.or_prepare(Box::pin(fetch.run(ready))).boxed();
+                keep_before_reuse(earlier, looked_up).boxed()
+            }
             None => fetch.run(ready).boxed(),
         };
 

@@ -86,6 +86,7 @@ fn check_archive(archive: &Archive) -> Result<(), Refusal> {
     let path = &archive.path;
     archives::check_content("archives", &archive.hash, archive.size)?;
     check_path("archives", path)?;
+    check_commit(&archive.git_commit)?;
     if path.contains('\0') || !template::placeholders(path).is_empty() {
         let message = format!("the path `{path}` has a placeholder or a zero byte");
         return Err(invalid(
@@ -112,6 +113,18 @@ fn check_archive(archive: &Archive) -> Result<(), Refusal> {
         ));
     }
     Ok(())
+}
+
+/// Refuses a commit that is neither absent nor a SHA-1 or SHA-256 hash.
+fn check_commit(commit: &str) -> Result<(), Refusal> {
+    let is_hexadecimal = commit.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if is_hexadecimal && [0, 40, 64].contains(&commit.len()) {
+        return Ok(());
+    }
+
+    let message = "`git_commit` must have 40 or 64 hexadecimal digits";
+    let hint = "give the output of `git rev-parse HEAD`, or leave it empty";
+    Err(invalid("archives", message, hint))
 }
 
 fn check_environment(spec: &JobSpec, environment: &PythonEnvironment) -> Result<(), Refusal> {
