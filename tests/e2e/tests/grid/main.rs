@@ -59,6 +59,7 @@ mod panics;
 mod partitions;
 mod pools;
 mod preemption;
+mod provenance;
 mod queues;
 mod readme;
 mod reclaims;
