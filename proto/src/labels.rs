@@ -22,6 +22,7 @@ const FACTS: &[&str] = &[
     "python",
     "results",
     SANDBOX,
+    "task_inputs",
     "zone",
 ];
 

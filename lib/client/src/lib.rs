@@ -17,6 +17,7 @@
 //! *Invariant*: one client talks to the coordinators of one cluster alone.
 
 mod backoff;
+pub mod cell;
 mod certificate;
 mod cluster_pin;
 mod connections;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde::de::{self, Deserializer, MapAccess};
-use serde_json::value::RawValue;
+use serde_json::{Value, value::RawValue};
 
 /// The values of a row as text. A number keeps its digits, so `3.10` and an id of 24 digits stay what they are.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,20 +15,13 @@ pub struct Row {
 impl Row {
     /// Reads a row: a JSON object, or a JSON string for a line. An empty text is a row without values.
     pub fn parse(json: &str) -> Result<Self, serde_json::Error> {
-        if json.is_empty() {
-            return Ok(Self::default());
-        }
-        let value: &RawValue = serde_json::from_str(json)?;
-        Ok(match value.get().as_bytes().first() {
-            Some(b'"') => Self {
-                columns: vec![("line".to_owned(), text(value)?)],
-                is_line: true,
-            },
-            Some(b'{') => Self {
-                columns: value.deserialize_map(Columns)?,
-                is_line: false,
-            },
-            _ => Self::default(),
+        let column = |(name, value): (String, &RawValue)| Ok((name, text(value)?));
+        Ok(Self {
+            columns: members(json)?
+                .into_iter()
+                .map(column)
+                .collect::<Result<_, serde_json::Error>>()?,
+            is_line: json.trim_start().starts_with('"'),
         })
     }
 
@@ -54,22 +47,49 @@ impl Row {
     }
 }
 
-/// Reads the members of an object in their order.
-struct Columns;
+/// The names of a row's columns and their values as JSON, in the row's order. A line is the one column `line`.
+pub fn members(json: &str) -> Result<Vec<(String, &RawValue)>, serde_json::Error> {
+    if json.is_empty() {
+        return Ok(Vec::new());
+    }
 
-impl<'de> de::Visitor<'de> for Columns {
-    type Value = Vec<(String, String)>;
+    let value: &RawValue = serde_json::from_str(json)?;
+    match value.get().as_bytes().first() {
+        Some(b'"') => Ok(vec![("line".to_owned(), value)]),
+        Some(b'{') => value.deserialize_map(Members),
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// A text that is equal for rows with the same columns and values, whatever their order and spacing.
+pub fn canonical(json: &str) -> Result<String, serde_json::Error> {
+    let mut members = members(json)?;
+    // Of two columns with one name the last counts, and this sort keeps their order.
+    members.sort_by(|one, other| one.0.cmp(&other.0));
+
+    let lines: Vec<String> = members
+        .into_iter()
+        .map(|(name, value)| format!("{}:{}", Value::String(name), compact(value.get())))
+        .collect();
+    Ok(lines.join("\n"))
+}
+
+/// Reads the members of an object in their order.
+struct Members;
+
+impl<'de> de::Visitor<'de> for Members {
+    type Value = Vec<(String, &'de RawValue)>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("an object")
     }
 
-    fn visit_map<M: MapAccess<'de>>(self, mut members: M) -> Result<Self::Value, M::Error> {
-        let mut columns = Vec::new();
-        while let Some((name, value)) = members.next_entry::<String, &RawValue>()? {
-            columns.push((name, text(value).map_err(de::Error::custom)?));
+    fn visit_map<M: MapAccess<'de>>(self, mut object: M) -> Result<Self::Value, M::Error> {
+        let mut members = Vec::new();
+        while let Some(member) = object.next_entry::<String, &'de RawValue>()? {
+            members.push(member);
         }
-        Ok(columns)
+        Ok(members)
     }
 }
 
@@ -118,6 +138,15 @@ mod tests {
             (row.get("z"), row.get("row.z"), row.get("line")),
             (Some("3.10"), Some("3.10"), None)
         );
+    }
+
+    #[test]
+    fn rows_are_equal_whatever_their_order_and_spacing() {
+        let of = |json| canonical(json).expect("it is JSON");
+        assert_eq!(of(r#"{"a":1,"b":[2,3]}"#), of(r#"{"b": [2, 3], "a": 1}"#));
+        assert_ne!(of(r#"{"a":1}"#), of(r#"{"a":"1"}"#));
+        assert_ne!(of(r#"{"a":1}"#), of(r#"{"a":1.0}"#));
+        assert_ne!(of(r#"{"a":1,"a":2}"#), of(r#"{"a":2,"a":1}"#));
     }
 
     #[test]

@@ -6,9 +6,6 @@ use serde_json::Value;
 
 use crate::{failure::Failure, terminal};
 
-/// Characters that begin a formula, with their full-width forms (<https://owasp.org/www-community/attacks/CSV_Injection>).
-const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
-
 /// Writes a record for each row, after the header if one is wanted. Columns are paths such as `tasks.running`.
 pub fn write(
     out: impl Write,
@@ -55,24 +52,11 @@ fn cell(row: &Value, path: &str, on_terminal: bool) -> String {
 
 /// Newlines and tabs are data inside a quoted cell, but would forge a record on a terminal.
 fn text(value: &str, on_terminal: bool) -> String {
-    let mark = if is_formula(value) { "'" } else { "" };
-    let value = if on_terminal {
-        terminal::one_line(value)
-    } else {
-        terminal::many_lines(value)
-    };
-    format!("{mark}{value}")
-}
-
-fn is_formula(value: &str) -> bool {
-    // Spreadsheets may trim a cell before they read it.
-    let signed = value.trim_start().starts_with(FORMULA_SIGNS) && !is_number(value);
-    signed || value.starts_with(['\t', '\r', '\n'])
-}
-
-fn is_number(value: &str) -> bool {
-    // `-inf` and `-nan` parse too, but are formulas to a spreadsheet.
-    value.parse::<f64>().is_ok_and(f64::is_finite)
+    let cell = client::cell::text(value);
+    if on_terminal {
+        return terminal::one_line(&cell).into_owned();
+    }
+    cell
 }
 
 fn failure(error: csv::Error) -> Failure {
