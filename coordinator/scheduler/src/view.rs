@@ -87,6 +87,8 @@ pub struct SessionView {
     pub has_archives: bool,
     /// Whether the session has the label `results`.
     pub has_results: bool,
+    /// Whether the session has the label `task_inputs`.
+    pub has_task_inputs: bool,
     /// The worker's full disk, as it was noted last.
     pub full_disk: Option<Arc<str>>,
     /// Host name of another machine that asks for its name, as it was noted last.

@@ -142,6 +142,7 @@ impl Permission {
             awaited.extend(spec.after.iter().map(|edge| edge.job_id));
             for input in &spec.inputs {
                 read.extend(output_of(&input.source));
+                read.extend(proto::inputs::rows_of(&input.source));
             }
         }
 

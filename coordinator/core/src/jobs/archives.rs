@@ -71,7 +71,9 @@ pub(crate) fn pins(owner: &str, spec: &JobSpec) -> Vec<Bytes> {
     };
     // A job with more archives is refused.
     let archives = spec.archives.iter().take(limits::ARCHIVES_OF_A_JOB);
+    let packs = spec.packs().iter().take(limits::ARCHIVES_OF_A_JOB);
     let mut hashes: Vec<Bytes> = archives
+        .chain(packs)
         .map(|one| Bytes::copy_from_slice(hash(one).as_bytes()))
         .collect();
     hashes.sort_unstable();

@@ -89,6 +89,9 @@ fn fit_manifest(state: &State, manifest: &mut Manifest) {
         manifest.reuse_key.clear();
         manifest.reused_job_id = 0;
     }
+    if !state.has(Feature::TaskInputs) {
+        manifest.reused_index = None;
+    }
 }
 
 fn wants_reuse(state: &State, job: u64) -> bool {

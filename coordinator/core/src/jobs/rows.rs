@@ -1,14 +1,15 @@
 //! Rows of a sweep: one line of JSON a task, in blobs that were stored ahead of the submit.
 
 use bytes::Bytes;
-use proto::v1::{IndexRange, JobSpec, Rows, Task};
+use proto::{
+    inputs::CALLS_VARIABLE,
+    v1::{IndexRange, JobSpec, Rows, Task},
+};
 use scheduler::State;
 
 use crate::limits;
 
-/// The variable that marks a job of Python calls.
-const CALLS_VARIABLE: &str = "MILLGRID_CALLS";
-/// The beginning of the last member of such a job's row, which holds the pickled call.
+/// The beginning of the last member of a Python call's row, which holds the pickled call.
 const CALL_MEMBER: &str = r#","millgrid.call":"#;
 
 /// Gives a page of tasks their rows. If that takes too many bytes, the page is cut, and the next page's ordinal is returned.

@@ -1,8 +1,8 @@
-//! Inputs that name the outputs of an earlier job of the same request (`Input.jobs_back`).
+//! Inputs that name the outputs or the rows of an earlier job of the same request (`Input.jobs_back`).
 //!
 //! The jobs of a request get consecutive numbers. The stored spec keeps the distance, and readers get the number.
 
-use proto::{internal::Refusal, v1::JobSpec};
+use proto::{inputs::ROWS_SCHEME, internal::Refusal, v1::JobSpec};
 
 use crate::refusal::invalid;
 
@@ -21,7 +21,7 @@ pub(crate) fn check(specs: &[JobSpec]) -> Result<(), Refusal> {
                     "submit both jobs in one request, the reader last",
                 ));
             }
-            if behind_number(&input.source).is_none() {
+            if with_number(&input.source, 0).is_none() {
                 let message = format!(
                     "invalid source `{}` of an input with `jobs_back`",
                     input.source
@@ -29,7 +29,7 @@ pub(crate) fn check(specs: &[JobSpec]) -> Result<(), Refusal> {
                 return Err(invalid(
                     "inputs",
                     message,
-                    "write `job:0/PATH` or `job:0.INDEX/PATH`",
+                    "write `job:0/PATH`, `job:0.INDEX/PATH` or `rows:0`",
                 ));
             }
         }
@@ -41,15 +41,19 @@ pub(crate) fn check(specs: &[JobSpec]) -> Result<(), Refusal> {
 pub(crate) fn resolve(spec: &mut JobSpec, job: u64) {
     for input in spec.inputs.iter_mut().filter(|input| input.jobs_back > 0) {
         let earlier = job.saturating_sub(std::mem::take(&mut input.jobs_back).into());
-        input.source = format!(
-            "job:{earlier}{}",
-            behind_number(&input.source).unwrap_or_default()
-        );
+        if let Some(source) = with_number(&input.source, earlier) {
+            input.source = source;
+        }
     }
 }
 
-fn behind_number(source: &str) -> Option<&str> {
-    source
-        .strip_prefix("job:0")
-        .filter(|rest| rest.starts_with(['.', '/']))
+/// The source with this job's number in place of the 0; `None` if it has no such form.
+fn with_number(source: &str, job: u64) -> Option<String> {
+    if source.strip_prefix(ROWS_SCHEME) == Some("0") {
+        return Some(format!("{ROWS_SCHEME}{job}"));
+    }
+
+    let rest = source.strip_prefix("job:0")?;
+    rest.starts_with(['.', '/'])
+        .then(|| format!("job:{job}{rest}"))
 }

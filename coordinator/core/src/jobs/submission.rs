@@ -69,6 +69,7 @@ pub(crate) fn admit_any_size(
     let pins = archives::pins(owner, &spec);
     results::fill_prefixes(context.settings(), owner, &mut spec)?;
     let needs_current_worker = needs_current_worker(state, &spec);
+    let has_task_inputs = spec.task_files.is_some() || spec.reads_rows();
     let not_before_ms = delay::not_before_ms(spec.not_before.take(), context.wall_ms())?;
 
     let mut job = read(spec, &context.settings().grid_prefix, origin, effort)?;
@@ -78,6 +79,9 @@ pub(crate) fn admit_any_size(
     job.blobs.extend(pins);
     if needs_current_worker {
         require_label(&mut job, proto::results::LABEL);
+    }
+    if has_task_inputs {
+        require_label(&mut job, proto::inputs::LABEL);
     }
     if needs_syntax_marker {
         mark_current_syntax(&mut job);
@@ -101,6 +105,14 @@ fn check_rules_version(state: &State, spec: &JobSpec) -> Result<(), Refusal> {
             rules: Feature::WorkerNames.since(),
         };
         check_field_is_known(state, worker_name)?;
+    }
+
+    if spec.reads_rows() {
+        let rows_input = NewField {
+            name: proto::inputs::ROWS_SCHEME,
+            rules: Feature::TaskInputs.since(),
+        };
+        check_field_is_known(state, rows_input)?;
     }
     Ok(())
 }
@@ -185,6 +197,9 @@ pub(crate) fn read(
         spec.queue = "default".to_owned();
     }
     spec.resources = Some(admit_resources(spec.resources.unwrap_or_default())?);
+
+    // Matching by row is a kind of reuse.
+    spec.reuse |= spec.reuse_by_row;
 
     texts::check(&spec)?;
     texts::check_placeholders(&spec)?;

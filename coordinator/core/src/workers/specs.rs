@@ -82,6 +82,18 @@ impl Specs {
         })
     }
 
+    /// Whether tasks of one job have the table of another's rows as an input.
+    pub(super) fn reads_rows_of(&mut self, state: &State, reader: u64, job: u64) -> bool {
+        let spec = self
+            .of(state, reader)
+            .and_then(|spec| spec.job.spec.as_ref());
+        spec.is_some_and(|spec| {
+            spec.inputs
+                .iter()
+                .any(|input| proto::inputs::rows_of(&input.source) == Some(job))
+        })
+    }
+
     /// Whether an attempt has a checkpoint of its own. The nodes of a multi-node job share node 0's.
     pub(super) fn has_checkpoint(&mut self, state: &State, key: &AttemptKey) -> bool {
         let spec = self

@@ -62,6 +62,9 @@ pub(crate) fn unfold(
         Request::ListOutputs(asked) if specs.reads_from(state, key.job_id, asked.job_id) => {
             submitter
         }
+        Request::ListTasks(asked) if specs.reads_rows_of(state, key.job_id, asked.job_id) => {
+            submitter
+        }
         _ => Caller {
             grant: submitter.grant.map(|grant| Grant {
                 task: true,

@@ -1,13 +1,16 @@
 //! Workers of the two builds of 0.1.0 under today's leader.
 
-use coordinator_core::CallId;
+use coordinator_core::{CallId, Settings};
 use proto::internal::{call_request::Request, call_response::Response};
 use proto::v1::{
     ExplainJobRequest, Input, JobSpec, ListOutputsRequest, LocalFile, Machine, OpenSession,
     PythonEnvironment, Role, open_session::Resume,
 };
 
-use crate::{harness::Harness, sample};
+use crate::{
+    harness::{self, Harness},
+    sample,
+};
 
 /// Connects worker `number`. Only the second build names its machine.
 fn connect(harness: &mut Harness, number: u64, is_first_build: bool) {
@@ -138,6 +141,69 @@ fn a_job_with_an_environment_waits_until_the_worker_is_upgraded_in_place() {
         resume,
         machine,
         labels,
+        ..sample::opening()
+    };
+    harness.connect(2, sample::caller("worker-1", Role::Worker), open);
+    (0..2).for_each(|_| harness.pass(1_000));
+    assert_eq!(commands(&mut harness, 2).len(), 1);
+}
+
+/// A job that reads the rows of job 1.
+fn reader_of_rows() -> JobSpec {
+    let input = Input {
+        source: "rows:1".to_owned(),
+        path: "tasks.csv".to_owned(),
+        jobs_back: 0,
+    };
+    JobSpec {
+        inputs: vec![input],
+        ..sample::job()
+    }
+}
+
+fn held_job() -> JobSpec {
+    JobSpec {
+        hold: true,
+        ..sample::job()
+    }
+}
+
+#[test]
+fn a_table_of_rows_needs_rules_10() {
+    let settings = Settings {
+        newest_rules: 9,
+        ..harness::settings()
+    };
+    let mut harness = Harness::new(settings).leading();
+    harness.submit(1, held_job());
+    harness.submit(2, reader_of_rows());
+
+    let refused = format!("{:?}", harness.refused);
+    assert!(refused.contains("RULES_TOO_OLD"), "{refused}");
+}
+
+#[test]
+fn a_job_that_reads_rows_waits_until_the_worker_is_upgraded_in_place() {
+    let mut harness = Harness::leader();
+    connect(&mut harness, 1, false);
+    let session = harness.sessions()[0].1;
+    harness.submit(3, held_job());
+    harness.submit(4, reader_of_rows());
+    harness.pass(1_000);
+    assert!(harness.refused.is_empty(), "{:?}", harness.refused);
+    assert!(commands(&mut harness, 1).is_empty());
+
+    let open = OpenSession {
+        resume: Some(Resume {
+            session,
+            connection: 2,
+            ..Resume::default()
+        }),
+        machine: Some(Machine {
+            id: "1".to_owned(),
+            ..Machine::default()
+        }),
+        labels: [(proto::inputs::LABEL.to_owned(), "on".to_owned())].into(),
         ..sample::opening()
     };
     harness.connect(2, sample::caller("worker-1", Role::Worker), open);

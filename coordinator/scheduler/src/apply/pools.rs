@@ -183,9 +183,9 @@ impl State {
         Ok(())
     }
 
-    /// Expects the label `results` of each group's next worker, so that a job that needs it can start a machine in a pool
+    /// Expects a feature's label of each group's next worker, so that a job that needs it can start a machine in a pool
     /// that was empty during the upgrade. If that worker lacks the label, the group learns so when it joins.
-    pub(crate) fn expect_upgraded_workers(&mut self) {
+    pub(crate) fn expect_upgraded_workers(&mut self, label: &str) {
         let names: Vec<Arc<str>> = self.pools.keys().cloned().collect();
 
         for name in names {
@@ -193,7 +193,7 @@ impl State {
                 // A group without labels is assumed to have every feature already.
                 if !group.labels.is_empty() {
                     let labels = Arc::make_mut(&mut group.labels);
-                    labels.insert(proto::results::LABEL.to_owned(), "on".to_owned());
+                    labels.insert(label.to_owned(), "on".to_owned());
                 }
             }
         }

@@ -80,6 +80,9 @@ impl State {
         if note.results.is_some() {
             self.admit_since(Feature::ResultsLabel.since())?;
         }
+        if note.task_inputs.is_some() {
+            self.admit_since(Feature::TaskInputs.since())?;
+        }
         if let Some(machine) = &note.machine {
             admit_texts(machine)?;
         }
@@ -371,6 +374,9 @@ impl Transition<'_> {
         if let Some(is_supported) = note.results {
             set_feature_label(session, proto::results::LABEL, is_supported);
         }
+        if let Some(is_supported) = note.task_inputs {
+            set_feature_label(session, proto::inputs::LABEL, is_supported);
+        }
 
         let full_disk = noted_problem(&note.full_disk);
         let rival = noted_problem(&note.rival);
@@ -378,7 +384,8 @@ impl Transition<'_> {
         session.full_disk = full_disk;
         session.rival = rival;
 
-        let sets_labels = note.archives.is_some() || note.results.is_some();
+        let sets_labels =
+            note.archives.is_some() || note.results.is_some() || note.task_inputs.is_some();
         if changes_problems || sets_labels {
             self.announce_session_change(note.session);
         }

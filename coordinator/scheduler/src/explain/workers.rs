@@ -215,9 +215,10 @@ impl State {
                 Some((proto::gang::LABEL, "on")) => {
                     "a node needs a current worker with `multi_node = true`, on a network that is open between workers"
                 }
-                Some((proto::archives::LABEL | proto::results::LABEL, "on")) => {
-                    "upgrade the workers: their release is too old for this job's options"
-                }
+                Some((
+                    proto::archives::LABEL | proto::results::LABEL | proto::inputs::LABEL,
+                    "on",
+                )) => "upgrade the workers: their release is too old for this job's options",
                 _ if text.starts_with(proto::mounts::LABEL_PREFIX) => {
                     "check the mount's name, or have an operator add it to the workers' `mounts` (`millgrid dev --mount`)"
                 }

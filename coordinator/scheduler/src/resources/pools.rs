@@ -272,6 +272,7 @@ impl Pool {
                 proto::image::LABEL,
                 proto::archives::LABEL,
                 proto::results::LABEL,
+                proto::inputs::LABEL,
                 proto::gang::LABEL,
             ];
             labels.extend(features.map(|name| (name.to_owned(), "on".to_owned())));

@@ -375,6 +375,7 @@ fn session_view(id: u64, session: &Session) -> SessionView {
             .descriptor
             .labels
             .contains_key(proto::results::LABEL),
+        has_task_inputs: session.descriptor.labels.contains_key(proto::inputs::LABEL),
         full_disk: session.full_disk.clone(),
         rival: session.rival.clone(),
         applied_sequence: session.applied_sequence,

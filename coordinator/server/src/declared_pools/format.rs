@@ -103,6 +103,7 @@ pub fn parse(
             proto::image::LABEL,
             proto::archives::LABEL,
             proto::results::LABEL,
+            proto::inputs::LABEL,
         ]
         .map(|name| (name.to_owned(), "on".to_owned())),
     );
@@ -175,7 +176,14 @@ mod tests {
         );
         assert_eq!(
             pool.labels.keys().collect::<Vec<_>>(),
-            ["archives", "gpu_model", "images", "results", "team"]
+            [
+                "archives",
+                "gpu_model",
+                "images",
+                "results",
+                "task_inputs",
+                "team"
+            ]
         );
         assert_eq!((roles[0].pool.as_str(), roles[0].labels.len()), ("gpu", 1));
         assert_eq!(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proto::{
+    inputs,
     internal::Refusal,
     v1::{Checkpoint, Input, JobSpec, LocalFile, Output},
 };
@@ -23,7 +24,7 @@ const MAX_FORK_SERVER_GROUP_BYTES: usize = 64;
 /// chose, may be below `grid_prefix`.
 pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<(), Refusal> {
     for input in &spec.inputs {
-        check_input(input)?;
+        check_input(input, spec)?;
         check_place("inputs", &input.source, grid_prefix)?;
     }
 
@@ -44,17 +45,18 @@ pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_input(input: &Input) -> Result<(), Refusal> {
-    if !is_valid_source(&input.source) {
+fn check_input(input: &Input, spec: &JobSpec) -> Result<(), Refusal> {
+    let is_task_file = spec.task_files.is_some() && inputs::is_local(&input.source);
+    if !is_task_file && !is_valid_source(&input.source) {
         let message = format!("invalid input source `{}`", input.source);
-        let hint = "write s3://bucket/key, s3://bucket/prefix/, job:41/PATH or https://HOST/PATH#sha256=HEX";
+        let hint = "write s3://bucket/key, s3://bucket/prefix/, job:41/PATH, rows:41 or https://HOST/PATH#sha256=HEX";
         return Err(invalid("inputs", message, hint));
     }
 
     check_path("inputs", &input.path)
 }
 
-/// Whether an input's source names objects on S3, outputs of a job or a URL, or begins with a placeholder.
+/// Whether an input's source names objects on S3, outputs or rows of a job or a URL, or begins with a placeholder.
 fn is_valid_source(source: &str) -> bool {
     if let Some(bucket_and_key) = source.strip_prefix("s3://") {
         return bucket_and_key
@@ -64,7 +66,7 @@ fn is_valid_source(source: &str) -> bool {
     if let Some(job_and_path) = source.strip_prefix("job:") {
         return job_and_path.contains('/');
     }
-    if proto::web::is_source(source) {
+    if proto::web::is_source(source) || inputs::rows_of(source).is_some() {
         return true;
     }
 
@@ -176,8 +178,13 @@ pub(super) fn blobs(spec: &JobSpec) -> Vec<Bytes> {
         .files
         .iter()
         .filter_map(|file: &LocalFile| file.blob.as_ref());
+    let index_of_task_files = spec
+        .task_files
+        .iter()
+        .filter_map(|task_files| task_files.index.as_ref());
     let hashes: BTreeSet<Bytes> = rows
         .chain(files)
+        .chain(index_of_task_files)
         .flat_map(|blob| blob.chunk_hashes.iter().cloned())
         .collect();
     hashes.into_iter().collect()

@@ -4,7 +4,7 @@ use proto::{
     archives::{LABEL, PROJECT_PATH},
     internal::Refusal,
     limits, task_id, template,
-    v1::{Archive, ArchiveFormat, Constraint, JobSpec, PythonEnvironment},
+    v1::{Archive, ArchiveFormat, Constraint, JobSpec, PythonEnvironment, TaskFiles},
 };
 
 use super::path::check_path;
@@ -77,9 +77,37 @@ pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<(), Refusal> {
             "give the other archives a path",
         ));
     }
+    if let Some(task_files) = &spec.task_files {
+        check_task_files(task_files, grid_prefix)?;
+    }
     spec.python_environment
         .iter()
         .try_for_each(|environment| check_environment(spec, environment))
+}
+
+/// Checks the packs and that there is an index. Only workers read the index, and they verify each file by its hash.
+fn check_task_files(task_files: &TaskFiles, grid_prefix: &str) -> Result<(), Refusal> {
+    const FIELD: &str = "task_files";
+
+    if task_files.packs.len() > limits::ARCHIVES_OF_A_JOB {
+        let message = format!(
+            "{} packs, {} at most",
+            task_files.packs.len(),
+            limits::ARCHIVES_OF_A_JOB
+        );
+        return Err(invalid(FIELD, message, "put more files into each pack"));
+    }
+    for pack in &task_files.packs {
+        archives::check_store(grid_prefix)?;
+        archives::check_content(FIELD, &pack.hash, pack.size)?;
+    }
+
+    let index = task_files.index.as_ref();
+    if index.is_none_or(|index| index.chunk_hashes.is_empty()) {
+        let hint = "upload the index, or take it from a job that you may read";
+        return Err(invalid(FIELD, "the files have no index", hint));
+    }
+    Ok(())
 }
 
 fn check_archive(archive: &Archive) -> Result<(), Refusal> {

@@ -50,12 +50,12 @@ impl Notes {
         !self.full_disk.is_empty()
     }
 
-    /// The command that updates the state's notes, if they differ and an update is due. The two flags say what the
+    /// The command that updates the state's notes, if they differ and an update is due. The flags say what the
     /// connected agent supports: it may be of another release than the one that opened the session.
     pub(super) fn news(
         &mut self,
         session: &SessionView,
-        [archives, results]: [Option<bool>; 2],
+        [archives, results, task_inputs]: [Option<bool>; 3],
         now_ms: u64,
     ) -> Option<NoteWorker> {
         self.rival
@@ -67,9 +67,10 @@ impl Notes {
         let machine = self.machine.clone().filter(|_| !session.on_machine);
         let archives = archives.filter(|supported| *supported != session.has_archives);
         let results = results.filter(|supported| *supported != session.has_results);
+        let task_inputs = task_inputs.filter(|supported| *supported != session.has_task_inputs);
         let known = noted == [self.full_disk.as_str(), rival]
             && machine.is_none()
-            && archives.or(results).is_none();
+            && archives.or(results).or(task_inputs).is_none();
         if known || now_ms < self.noted_ms + NOTE_MS {
             return None;
         }
@@ -83,6 +84,7 @@ impl Notes {
             machine,
             archives,
             results,
+            task_inputs,
         })
     }
 
