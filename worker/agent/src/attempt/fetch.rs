@@ -7,7 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use proto::{archives::PROJECT_PATH, v1::Cause};
+use proto::{
+    archives::PROJECT_PATH,
+    v1::{Cause, Input},
+};
 use tokio::sync::mpsc;
 use worker_core::{AttemptError, Key, Task};
 
@@ -15,6 +18,7 @@ use crate::{
     attempt::{
         cleanup::WORK,
         fork_server::ForkServer,
+        inputs::TaskInputs,
         job_outputs,
         launch::{Plan, Values},
         prepare::{AttemptPaths, Ready, make_way, staging, system},
@@ -83,7 +87,7 @@ impl Fetch {
         // Where paths collide, later files replace earlier ones.
         self.place_shipped_files(work, ready.launch.fork_server.as_ref())
             .await?;
-        let wanted_inputs = self.plan.inputs(&Values::new(&self.task)?)?;
+        let wanted_inputs = self.place_own_inputs(work).await?;
         let inputs = job_outputs::resolve(&self.grid, &self.stage, key, wanted_inputs).await?;
         self.stage_inputs(work, &inputs)
             .await
@@ -91,7 +95,7 @@ impl Fetch {
         self.restore_checkpoint(work)
             .await
             .map_err(stage_in_error)?;
-        self.hand_over(&inputs).await?;
+        self.hand_over().await?;
 
         let secrets = self.secret_sources.open(&self.grid, key, spec).await?;
         ready.launch.add(secrets.variables);
@@ -164,6 +168,17 @@ impl Fetch {
         Ok(())
     }
 
+    /// Places the task's own local files and its tables of rows, and returns the other inputs.
+    async fn place_own_inputs(&self, work: &Path) -> Result<Vec<Input>, AttemptError> {
+        let spec = self.plan.spec();
+        let wanted = self.plan.inputs(&Values::new(&self.task)?)?;
+        let found = TaskInputs::find(wanted, spec, self.task.key, &self.grid, &self.blobs).await?;
+
+        let grid_prefix = &self.paths.session_record.grid_prefix;
+        let owner = &self.task.job.owner;
+        Box::pin(found.place(work, &self.stage, grid_prefix, owner)).await
+    }
+
     /// Downloads the inputs with the rights of the job's owner.
     async fn stage_inputs(
         &self,
@@ -203,10 +218,10 @@ impl Fetch {
     }
 
     /// Gives the filled directory to the task's user.
-    async fn hand_over(&self, inputs: &[ResolvedInput]) -> Result<(), AttemptError> {
+    async fn hand_over(&self) -> Result<(), AttemptError> {
         let spec = self.plan.spec();
         let has_few_files =
-            inputs.is_empty() && spec.archives.is_empty() && spec.checkpoint.is_none();
+            spec.inputs.is_empty() && spec.archives.is_empty() && spec.checkpoint.is_none();
         if has_few_files || self.paths.task_user.is_none() {
             return self.paths.hand_over(&self.task);
         }

@@ -1,6 +1,7 @@
 //! Tasks with `reuse`: the key by which two tasks are the same, and the look-up before a start
 //! (`docs/guide/reuse.md`).
 
+mod by_row;
 mod difference;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use worker_core::{AttemptError, Input, Task};
 
 use crate::{
     attempt::{
+        inputs::TaskInputs,
         job_outputs,
         launch::{GrantError, Plan, Values},
         prepare::staging,
@@ -22,7 +24,7 @@ use crate::{
     },
     core_loop::Event,
     image::ImageRequest,
-    session::{connection::Coordinators, session_record::SessionRecord},
+    session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord},
     stage::{InputVersion, ResolvedOutput, Stage, UploadLabels},
 };
 
@@ -45,6 +47,10 @@ pub struct Lookup {
     pub image: Option<Arc<ImageRequest>>,
     /// Access to S3; the look-up narrows it to the owner's rights.
     pub stage: Stage,
+    /// Access to S3 that keeps the worker's own rights, which reach the archives.
+    pub worker_stage: Stage,
+    /// The source of the index of the tasks' own files.
+    pub blobs: Blobs,
     /// The coordinators, which know the outputs of other jobs, and who may have which secret.
     pub grid: Arc<Coordinators>,
     /// The source of the values of secrets, which are part of the environment.
@@ -92,7 +98,7 @@ impl Lookup {
                 );
             }
         };
-        let obstacle = match self.recall(&key).await {
+        let obstacle = match Box::pin(self.recall_by_index_or_row(&key, &versions)).await {
             Ok(Some(manifest)) => {
                 return Event::Input(Input::Reused {
                     key: attempt,
@@ -108,7 +114,8 @@ impl Lookup {
                 None => Box::pin(self.explain_miss(&key, &versions)).await,
             }
         };
-        let (prepared, reason) = tokio::join!(preparation, reason);
+        let linking = Box::pin(self.link_row(&key, &versions));
+        let (prepared, reason, ()) = tokio::join!(preparation, reason, linking);
         let mut prepared = with_reason(prepared, reason);
         // The key must describe what the task really reads. A checkpoint may stem from other versions of the inputs, and an
         // input may have been replaced while it was staged.
@@ -132,12 +139,15 @@ impl Lookup {
             session_record: SessionRecord { grid_prefix, .. },
             ..
         } = self;
-        let inputs =
-            job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
-        let inputs = stage
+        let wanted = plan.inputs(&Values::new(task)?)?;
+        let found = TaskInputs::find(wanted, plan.spec(), task.key, grid, &self.blobs).await?;
+        let own_inputs = found.versions();
+        let inputs = job_outputs::resolve(grid, stage, task.key, found.remote).await?;
+        let mut inputs = stage
             .versions(inputs, grid_prefix)
             .await
             .map_err(|failure| staging(Cause::StageIn, failure))?;
+        inputs.extend(own_inputs);
         let opened = secret_sources.open(grid, task.key, plan.spec()).await?;
         let image = match &self.image {
             Some(image) => image.behind_tag(opened.registry.as_deref()).await?,
@@ -178,20 +188,26 @@ fn with_reason(mut prepared: Event, mut reason: String) -> Event {
     prepared
 }
 
+/// The key of a task's record.
 fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, GrantError> {
+    key_as(cluster, task, versions, &task.index.to_string(), &task.row)
+}
+
+/// The key of a task, with these texts for its index and its row.
+fn key_as(
+    cluster: &str,
+    task: &Task,
+    versions: &Versions,
+    index: &str,
+    row: &str,
+) -> Result<Bytes, GrantError> {
     let mut hasher = blake3::Hasher::new_derive_key("millgrid 2026-12-25 key of a task with reuse");
     let mut add = |part: &[u8]| {
         _ = hasher
             .update(&(part.len() as u64).to_le_bytes())
             .update(part)
     };
-    for text in [
-        cluster,
-        &task.job.owner,
-        std::env::consts::ARCH,
-        &task.index.to_string(),
-        &task.row,
-    ] {
+    for text in [cluster, &task.job.owner, std::env::consts::ARCH, index, row] {
         add(text.as_bytes());
     }
     let mut spec = significant_spec(task)?;
@@ -259,6 +275,9 @@ fn significant_spec(task: &Task) -> Result<JobSpec, GrantError> {
         spec.webhook,
     ) = Default::default();
     spec.reveal_reuse();
+    spec.reuse_by_row = false;
+    // Of these files only the task's own count, as versions of its inputs.
+    spec.task_files = None;
     if spec.current_staging {
         spec.env
             .retain(|name, _| !NOT_IN_KEY.contains(&name.as_str()));
@@ -329,7 +348,7 @@ mod tests {
     #[test]
     fn the_key_holds_all_that_a_task_reads_and_nothing_else() {
         let first = key_of(1, "ann", |_, _, _| {});
-        let cases: [(bool, Change); 18] = [
+        let cases: [(bool, Change); 20] = [
             (true, |spec, _, _| {
                 (spec.shm_mib, spec.max_cost_nanos, spec.annotation) = (1, 1, "a".into())
             }),
@@ -340,6 +359,10 @@ mod tests {
                 spec.outputs[0].prefix = "s3://b/{job}/".into()
             }),
             (true, |_, task, _| task.key.attempt = 2),
+            (true, |spec, _, _| spec.reuse_by_row = true),
+            (true, |spec, _, _| {
+                spec.task_files = Some(Default::default())
+            }),
             (false, |spec, _, _| spec.command.push(String::new())),
             (false, |spec, _, _| spec.script = "x".into()),
             (false, |spec, _, _| {

@@ -143,6 +143,8 @@ impl Agent {
             task: Arc::clone(task),
             plan: self.launcher.plan(&task.job),
             stage: self.stage.clone(),
+            worker_stage: self.stage.clone(),
+            blobs: self.blobs.clone(),
             grid: Arc::clone(&self.grid),
             secret_sources: SecretSources::new(&self.config),
             labels: self.labels(task.key, task.index),

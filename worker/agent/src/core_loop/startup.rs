@@ -78,9 +78,9 @@ pub(super) fn open(
     let images = Images::open(&mut config, sandbox.as_ref(), any_user)
         .context("can't open the image store")?;
     let programs = Programs::open(&mut config);
-    config
-        .labels
-        .insert(proto::results::LABEL.to_owned(), "on".to_owned());
+    for label in [proto::results::LABEL, proto::inputs::LABEL] {
+        config.labels.insert(label.to_owned(), "on".to_owned());
+    }
 
     if let Some(users) = &mut users {
         users.survey(sandbox.as_ref().map(|sandbox| sandbox.writable.as_slice()));

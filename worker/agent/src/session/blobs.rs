@@ -20,6 +20,9 @@ use crate::{attempt::prepare, files, session::connection::Coordinators};
 const KEPT_BYTES: usize = 32 << 20;
 /// Files up to this size are written on the calling thread.
 const SMALL_BYTES: usize = 64 << 10;
+/// The mode of a task's file that isn't executable.
+pub const FILE_MODE: u32 = 0o600;
+const EXECUTABLE_MODE: u32 = 0o700;
 
 /// Fetches blobs, and keeps the newest.
 #[derive(Debug, Clone)]
@@ -46,54 +49,15 @@ impl Blobs {
 
     /// Writes a local file that was submitted with the job into a task's directory.
     pub async fn place(&self, work: &Path, file: &LocalFile) -> Result<(), AttemptError> {
-        let Some(parts) = outputs::parts(&file.path) else {
-            let detail = format!(
-                "the path `{}` of a local file leaves the task's directory",
-                file.path
-            );
-            return Err(AttemptError {
-                cause: Cause::StageIn,
-                detail,
-                retryable: false,
-            });
-        };
-        let mut folders: Vec<String> = parts.into_iter().map(str::to_owned).collect();
-        folders.pop();
-        let path = work.join(&file.path);
-        let work = work.to_owned();
         let content = self
             .fetch(file.blob.as_ref().unwrap_or(&Blob::default()))
             .await?;
-        let mode = if file.executable { 0o700 } else { 0o600 };
-        let small = content.len() <= SMALL_BYTES;
-        let write = move || -> io::Result<()> {
-            if !folders.is_empty() {
-                files::folders(
-                    &work,
-                    &folders.iter().map(String::as_str).collect::<Vec<_>>(),
-                )?;
-            }
-            files::write(&path, &content, mode)
+        let mode = if file.executable {
+            EXECUTABLE_MODE
+        } else {
+            FILE_MODE
         };
-        // Writing a small file is faster than waking another thread.
-        let written = match small {
-            true => write(),
-            false => tokio::task::spawn_blocking(write)
-                .await
-                .map_err(io::Error::other)
-                .and_then(|written| written),
-        };
-        written.map_err(|error| {
-            // A directory or a file that another part of the job has put in the way is there on every worker.
-            let retryable = !matches!(
-                error.kind(),
-                io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory
-            );
-            AttemptError {
-                retryable,
-                ..prepare::system(&format!("write `{}`", file.path), &error)
-            }
-        })
+        write(work, &file.path, content, mode).await
     }
 
     async fn fetch(&self, blob: &Blob) -> Result<Vec<u8>, AttemptError> {
@@ -105,7 +69,8 @@ impl Blobs {
         Ok(content)
     }
 
-    async fn chunk(&self, hash: &Bytes) -> Result<Bytes, AttemptError> {
+    /// One chunk, checked against its hash.
+    pub async fn chunk(&self, hash: &Bytes) -> Result<Bytes, AttemptError> {
         if let Some(chunk) = self.lock().chunks.get(hash) {
             return Ok(chunk.clone());
         }
@@ -137,6 +102,57 @@ impl Blobs {
     fn lock(&self) -> std::sync::MutexGuard<'_, BlobCache> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Writes a file at a path below a task's directory, and makes the directories above it.
+pub async fn write(
+    work: &Path,
+    path: &str,
+    content: Vec<u8>,
+    mode: u32,
+) -> Result<(), AttemptError> {
+    let Some(parts) = outputs::parts(path) else {
+        return Err(AttemptError {
+            cause: Cause::StageIn,
+            detail: format!("the path `{path}` of a local file leaves the task's directory"),
+            retryable: false,
+        });
+    };
+    let mut folders: Vec<String> = parts.into_iter().map(str::to_owned).collect();
+    folders.pop();
+
+    let file = work.join(path);
+    let work = work.to_owned();
+    let is_small = content.len() <= SMALL_BYTES;
+    let write = move || -> io::Result<()> {
+        if !folders.is_empty() {
+            files::folders(
+                &work,
+                &folders.iter().map(String::as_str).collect::<Vec<_>>(),
+            )?;
+        }
+        files::write(&file, &content, mode)
+    };
+
+    // Writing a small file is faster than waking another thread.
+    let written = match is_small {
+        true => write(),
+        false => tokio::task::spawn_blocking(write)
+            .await
+            .map_err(io::Error::other)
+            .and_then(|written| written),
+    };
+    written.map_err(|error| {
+        // A directory or a file that another part of the job has put in the way is there on every worker.
+        let retryable = !matches!(
+            error.kind(),
+            io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory
+        );
+        AttemptError {
+            retryable,
+            ..prepare::system(&format!("write `{path}`"), &error)
+        }
+    })
 }
 
 impl BlobCache {

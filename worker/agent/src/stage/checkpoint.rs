@@ -93,7 +93,7 @@ impl Checkpoints {
         let spool = work.with_file_name("checkpoint.tar");
         let file = Arc::new(files::create(&spool, 0o600).map_err(disk)?);
         fs::remove_file(&spool).map_err(disk)?;
-        if let Err(failure) = self.stage.fetch_into(&newest, &file).await {
+        if let Err(failure) = self.stage.fetch_into(&newest, None, &file).await {
             // The object may be gone because a zombie has saved a newer one, which the next attempt finds.
             let retryable =
                 failure.retryable || !self.before(&name(self.attempt, 0)).await?.contains(&newest);

@@ -51,6 +51,8 @@ pub(super) struct Head {
 struct Part {
     /// The bytes of the object that aren't written yet.
     missing: Range<u64>,
+    /// The offset in the object at which the file begins.
+    origin: u64,
     /// The checksum of the whole object.
     checksum: Option<Checksum>,
     /// The CRC of the bytes written so far.
@@ -120,7 +122,7 @@ impl Stage {
                 let marked = file.set_permissions(Permissions::from_mode(0o711));
                 marked.map_err(|error| StageFailure::of_disk(&url, &error))?;
             }
-            match self.fill(object, &head, &file).await {
+            match self.fill(object, &head, 0..head.size, &file).await {
                 Ok(()) => {
                     let path = claim
                         .keep(&file, head.size)
@@ -146,19 +148,31 @@ impl Stage {
         }
     }
 
-    /// Fetches an immutable object into an empty file, bypassing the cache.
+    /// Fetches an immutable object, or only the bytes in `range`, into an empty file, bypassing the cache.
     pub(super) async fn fetch_into(
         &self,
         object: &ObjectUrl,
+        range: Option<Range<u64>>,
         file: &Arc<File>,
     ) -> Result<(), StageFailure> {
         let url = object.to_string();
-        let head = self.head(object, None).await?;
+        let mut head = self.head(object, None).await?;
+
+        let range = range.unwrap_or(0..head.size);
+        if range.end > head.size {
+            return Err(StageFailure::permanent(&url, "the object is too short"));
+        }
+        let size = range.end - range.start;
+        if size < head.size {
+            // S3's checksum covers the whole object.
+            head.checksum = None;
+        }
+
         // The archive and its unpacked content both need space.
-        check_space(file, head.size.saturating_mul(2))
+        check_space(file, size.saturating_mul(2))
             .map_err(|error| StageFailure::of_disk(&url, &error))?;
-        progress::expect(head.size);
-        match self.fill(object, &head, file).await {
+        progress::expect(size);
+        match self.fill(object, &head, range, file).await {
             Ok(()) => Ok(()),
             Err(ReadError::Changed) => Err(StageFailure::transient(
                 &url,
@@ -202,25 +216,36 @@ impl Stage {
         })
     }
 
-    /// Fetches all parts into the file, and checks the whole.
+    /// Fetches all parts of a range into the file, and checks the whole.
     async fn fill(
         &self,
         object: &ObjectUrl,
         head: &Head,
+        range: Range<u64>,
         file: &Arc<File>,
     ) -> Result<(), ReadError> {
-        if head.size > PART_LEN {
+        let size = range.end - range.start;
+        if size > PART_LEN {
             // Writes into allocated blocks are faster. A file system that can't allocate ahead does without.
             let file = Arc::clone(file);
-            let size = head.size;
             let _ = on_disk(size, move || {
                 Ok(fallocate(&file, FallocateFlags::empty(), 0, size)?)
             })
             .await;
         }
         let turn = Arc::default();
-        let mut parts = stream::iter(0..head.size.div_ceil(PART_LEN))
-            .map(|number| self.part(object, head, file, number * PART_LEN, Arc::clone(&turn)))
+        let mut parts = stream::iter(0..size.div_ceil(PART_LEN))
+            .map(|number| {
+                let start = range.start + number * PART_LEN;
+                let part = Part {
+                    missing: start..range.end.min(start + PART_LEN),
+                    origin: range.start,
+                    checksum: head.checksum.clone(),
+                    crc: None,
+                    turn: Arc::clone(&turn),
+                };
+                self.part(object, head, file, part)
+            })
             .buffered(MAX_TRANSFERS);
         let Some(Part {
             checksum, mut crc, ..
@@ -248,21 +273,14 @@ impl Stage {
         object: &ObjectUrl,
         head: &Head,
         file: &Arc<File>,
-        start: u64,
-        turn: Arc<Mutex<()>>,
+        mut part: Part,
     ) -> Result<Part, ReadError> {
         let url = object.to_string();
-        let missing = start..head.size.min(start + PART_LEN);
+        let start = part.missing.start;
         // A batch, and what the connection reads meanwhile.
         let _permit = self
-            .transfer((missing.end - start).min(2 * BATCH_BYTES))
+            .transfer((part.missing.end - start).min(2 * BATCH_BYTES))
             .await;
-        let mut part = Part {
-            missing,
-            checksum: head.checksum.clone(),
-            crc: None,
-            turn,
-        };
         let mut backoff = None;
         loop {
             let before = part.missing.start;
@@ -408,7 +426,8 @@ impl Part {
 
     async fn write(&mut self, file: &Arc<File>, batch: Vec<Bytes>, end: u64) -> io::Result<()> {
         let file = Arc::clone(file);
-        let mut offset = std::mem::replace(&mut self.missing.start, end);
+        let mut offset = std::mem::replace(&mut self.missing.start, end) - self.origin;
+        let end = end - self.origin;
         let write = move || {
             check_space(&file, end - offset)?;
             for bytes in batch.iter().flat_map(|bytes| bytes.chunks(WRITE_BYTES)) {

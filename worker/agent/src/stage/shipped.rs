@@ -1,10 +1,12 @@
 //! The archives of a job: downloaded into the cache, verified by their hash, and copied into a task's directory.
 
+mod changes;
 mod unpack;
 
 use std::{
     fs::File,
     io::{self, Seek},
+    ops::Range,
     path::Path,
     sync::Arc,
 };
@@ -14,6 +16,31 @@ use tokio::task::spawn_blocking;
 
 use super::{Stage, StageFailure, cache::check_space, object::ObjectUrl};
 use crate::files;
+
+/// The place of an archive's bytes on S3.
+struct Stored {
+    url: String,
+    /// The archive's bytes in the object; `None`: all of them.
+    range: Option<Range<u64>>,
+    /// The URL under which the cache keeps these bytes. It has their owner and their hash.
+    cache_key: String,
+}
+
+impl Stored {
+    fn whole(archive: &Archive, grid_prefix: &str, owner: &str) -> Self {
+        let url = url_of(archive, grid_prefix, owner);
+        Self {
+            cache_key: url.clone(),
+            url,
+            range: None,
+        }
+    }
+}
+
+fn url_of(archive: &Archive, grid_prefix: &str, owner: &str) -> String {
+    let key = proto::archives::key(owner, &archive.hash, archive.size);
+    format!("{grid_prefix}{key}")
+}
 
 impl Stage {
     /// Copies an archive of `owner` to its path below `directory`. Call it on the worker's own stage: archives are among
@@ -25,15 +52,39 @@ impl Stage {
         grid_prefix: &str,
         owner: &str,
     ) -> Result<(), StageFailure> {
+        let stored = Stored::whole(archive, grid_prefix, owner);
+        self.copy_stored(directory, archive, &stored).await
+    }
+
+    /// Like [`Self::unpack`], for an archive whose bytes begin at `offset` in a pack. The rest of the pack isn't downloaded.
+    pub async fn unpack_part(
+        &self,
+        directory: &Path,
+        archive: &Archive,
+        pack: &Archive,
+        offset: u64,
+        grid_prefix: &str,
+        owner: &str,
+    ) -> Result<(), StageFailure> {
+        let stored = Stored {
+            url: url_of(pack, grid_prefix, owner),
+            range: Some(offset..offset.saturating_add(archive.size)),
+            cache_key: url_of(archive, grid_prefix, owner),
+        };
+        self.copy_stored(directory, archive, &stored).await
+    }
+
+    async fn copy_stored(
+        &self,
+        directory: &Path,
+        archive: &Archive,
+        stored: &Stored,
+    ) -> Result<(), StageFailure> {
         let subject = match archive.path.as_str() {
             proto::archives::PROJECT_PATH => "the shipped project".to_owned(),
             path => format!("the uploaded input `{path}`"),
         };
-        let url = format!(
-            "{grid_prefix}{}",
-            proto::archives::key(owner, &archive.hash, archive.size)
-        );
-        let content = Box::pin(self.cached_archive(&url, archive)).await;
+        let content = Box::pin(self.cached_archive(stored, archive)).await;
         let content = content.map_err(|failure| StageFailure {
             detail: format!("{subject}: {}", failure.detail),
             ..failure
@@ -56,20 +107,27 @@ impl Stage {
     }
 
     /// The archive's verified content. An open file stays readable if it is evicted, so no claim outlives this call.
-    async fn cached_archive(&self, url: &str, archive: &Archive) -> Result<File, StageFailure> {
+    async fn cached_archive(
+        &self,
+        stored: &Stored,
+        archive: &Archive,
+    ) -> Result<File, StageFailure> {
+        let url = stored.url.as_str();
         let object = ObjectUrl::parse(url)?;
+        let cached = ObjectUrl::parse(&stored.cache_key)?;
         let disk = |error: io::Error| StageFailure::of_disk(url, &error);
         // The key has the owner and the hash, so a cached archive needs no request.
         let mut claim = self
             .inner
             .cache
-            .claim(&object.bucket, &object.key, "")
+            .claim(&cached.bucket, &cached.key, "")
             .await;
         if let Some(path) = claim.file() {
             return files::open(&path).map_err(disk);
         }
         let file = Arc::new(claim.create(archive.size).map_err(disk)?);
-        self.fetch_into(&object, &file).await?;
+        self.fetch_into(&object, stored.range.clone(), &file)
+            .await?;
         let read = Arc::clone(&file);
         let hashed = spawn_blocking(move || {
             let mut hasher = blake3::Hasher::new();

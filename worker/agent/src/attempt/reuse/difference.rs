@@ -1,5 +1,5 @@
 //! Says why no record matches a task. A key is one hash and can't tell, so each task that runs leaves hashes of its parts,
-//! and the next task with the same owner, name and index compares its own with them.
+//! and the next task with the same owner, name and index (or row, with `reuse_by_row`) compares its own with them.
 //!
 //! *Invariant*: nothing here decides whether a task is reused.
 
@@ -7,10 +7,14 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use prost::Message;
-use proto::{task_id, template, v1::JobSpec};
+use proto::{
+    archives::PROJECT_PATH,
+    task_id, template,
+    v1::{Archive, ArchiveFormat, JobSpec},
+};
 use worker_core::Task;
 
-use super::{Lookup, NOT_IN_KEY, Versions, significant_spec};
+use super::{Lookup, NOT_IN_KEY, Versions, by_row::canonical_row, significant_spec};
 use crate::stage::{InputVersion, StageFailure};
 
 /// The longest that a task waits for the comparison.
@@ -20,6 +24,8 @@ const MAX_NAMED_INPUTS: usize = 64;
 /// The most differences that are named.
 const MAX_NAMED: usize = 3;
 const NO_RECORD: &str = "no identical task has published outputs before";
+const SHIPPED_FILES: &str = "its shipped files";
+const ROW: &str = "its row";
 
 /// What a task consisted of.
 #[derive(Message)]
@@ -31,6 +37,12 @@ struct Parts {
     /// A hash of each part, by its name for people. Secrets are left out.
     #[prost(btree_map = "string, fixed64", tag = "3")]
     hashes: BTreeMap<String, u64>,
+    /// The project and the uploaded directories and large files.
+    #[prost(message, repeated, tag = "4")]
+    archives: Vec<Archive>,
+    /// Absent in the records of older workers, which are compared only with tasks of the same index.
+    #[prost(uint64, optional, tag = "5")]
+    index: Option<u64>,
 }
 
 impl Lookup {
@@ -46,9 +58,14 @@ impl Lookup {
             job: self.task.key.job,
             key: key.clone(),
             hashes: hashes(&self.task, &spec, versions),
+            archives: spec.archives.clone(),
+            index: Some(self.task.index),
         };
         match tokio::time::timeout(TIMEOUT, self.replace_latest(&own)).await {
-            Ok(Ok(latest)) => own.compare(&latest, self.task.index),
+            Ok(Ok(latest)) => {
+                let changed_files = self.changed_files(&latest, &own).await;
+                own.compare(&latest, self.task.index, changed_files.as_deref())
+            }
             Ok(Err(failure)) if !failure.retryable => {
                 format!("the worker can't store records for reuse: {failure}")
             }
@@ -56,13 +73,32 @@ impl Lookup {
         }
     }
 
+    /// Stores the task's parts, and returns those of the task to compare with.
     async fn replace_latest(&self, own: &Parts) -> Result<Parts, StageFailure> {
         let index = self.task.index.to_string();
+        let at_index = self.replace_latest_at(&index, own).await?;
+
+        let row = canonical_row(&self.task).filter(|_| self.plan.spec().reuse_by_row);
+        let Some(row) = row else {
+            return Ok(at_index);
+        };
+        let with_row = self.replace_latest_at(&row, own).await?;
+
+        // A job with plain `reuse` leaves its parts only at the index.
+        let is_same_row = at_index.hashes.get(ROW) == own.hashes.get(ROW);
+        if is_same_row && at_index.job > with_row.job {
+            return Ok(at_index);
+        }
+        Ok(with_row)
+    }
+
+    /// `place` is an index or a row.
+    async fn replace_latest_at(&self, place: &str, own: &Parts) -> Result<Parts, StageFailure> {
         let name = [
             self.labels.cluster.as_str(),
             &self.task.job.owner,
             &self.plan.spec().name,
-            &index,
+            place,
         ]
         .join("\0");
         let url = format!(
@@ -76,13 +112,46 @@ impl Lookup {
             .await?;
         Ok(latest)
     }
+
+    /// The changed files of the first archive that both tasks have in different versions.
+    async fn changed_files(&self, latest: &Parts, own: &Parts) -> Option<String> {
+        if !latest.is_earlier_than(own) {
+            return None;
+        }
+
+        let (earlier, current) = own.archives.iter().find_map(|current| {
+            let mut candidates = latest.archives.iter();
+            let earlier = candidates.find(|earlier| earlier.path == current.path)?;
+            (earlier.hash != current.hash).then_some((earlier, current))
+        })?;
+        let path = &current.path;
+        if earlier.format() != ArchiveFormat::Tar || current.format() != ArchiveFormat::Tar {
+            return Some(format!("`{path}`"));
+        }
+
+        let grid_prefix = &self.session_record.grid_prefix;
+        let files = self
+            .worker_stage
+            .changed_files(earlier, current, grid_prefix, &self.task.job.owner)
+            .await?;
+        if path == PROJECT_PATH {
+            return Some(files);
+        }
+        Some(format!("in `{path}`: {files}"))
+    }
 }
 
 impl Parts {
-    fn compare(&self, latest: &Self, index: u64) -> String {
-        if [0, self.job].contains(&latest.job) {
+    /// Whether these are the parts of a task of another job.
+    fn is_earlier_than(&self, own: &Self) -> bool {
+        ![0, own.job].contains(&self.job)
+    }
+
+    fn compare(&self, latest: &Self, own_index: u64, changed_files: Option<&str>) -> String {
+        if !latest.is_earlier_than(self) {
             return NO_RECORD.to_owned();
         }
+        let index = latest.index.unwrap_or(own_index);
         let earlier = format!("task {}.{index}", latest.job);
         if latest.key == self.key {
             return format!(
@@ -97,11 +166,17 @@ impl Parts {
             .hashes
             .iter()
             .filter(|(name, _)| !self.hashes.contains_key(*name));
-        let names: Vec<&str> = changed
+        let names: Vec<String> = changed
             .chain(dropped)
-            .map(|(name, _)| name.as_str())
+            .map(|(name, _)| match changed_files {
+                Some(files) if name == SHIPPED_FILES => format!("{name} ({files})"),
+                _ => name.clone(),
+            })
             .collect();
         match names.len() {
+            0 if index != own_index => format!(
+                "{earlier} had the same row, but left no record or differs in a secret's value or another option"
+            ),
             0 => format!("it differs from {earlier} in a secret's value or another option"),
             1..=MAX_NAMED => format!("it differs from {earlier} in {}", names.join(", ")),
             all => {
@@ -154,7 +229,7 @@ fn hashes(task: &Task, spec: &JobSpec, versions: &Versions) -> BTreeMap<String, 
         .iter()
         .for_each(|word| add("its command", word.as_bytes()));
     add("its script", &spec.script);
-    add("its row", task.row.as_bytes());
+    add(ROW, task.row.as_bytes());
     add("its queue", spec.queue.as_bytes());
     add(
         "its worker's architecture",
@@ -168,7 +243,7 @@ fn hashes(task: &Task, spec: &JobSpec, versions: &Versions) -> BTreeMap<String, 
         .for_each(|file| add(&format!("the input `{}`", file.path), &file.encode_to_vec()));
     spec.archives
         .iter()
-        .for_each(|archive| add("its shipped files", &archive.encode_to_vec()));
+        .for_each(|archive| add(SHIPPED_FILES, &archive.encode_to_vec()));
     spec.python_environment
         .iter()
         .for_each(|wanted| add("its Python environment", &wanted.encode_to_vec()));

@@ -228,7 +228,7 @@ fn remove(parent: &OwnedFd, name: &OsStr) -> Result<(), Errno> {
 }
 
 /// The content of a GNU long name or long link, without its closing zero byte.
-fn long_text(entry: &mut impl Read) -> io::Result<Vec<u8>> {
+pub(super) fn long_text(entry: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     if entry.take(MAX_PATH_BYTES + 1).read_to_end(&mut text)? as u64 > MAX_PATH_BYTES {
         return Err(invalid(format!(

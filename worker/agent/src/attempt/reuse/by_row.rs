@@ -1,0 +1,161 @@
+//! Reuse by row. Outputs are always recorded under a key that has the task's index. A task that runs also leaves a *link*
+//! to that key, under a key without the index, and a task with `reuse_by_row` follows it.
+//!
+//! *Invariant*: a job without `reuse_by_row` never gets the outputs of another index.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use proto::v1::{Cause, Manifest};
+use worker_core::{AttemptError, Task};
+
+use super::{Lookup, Versions, key_as};
+use crate::attempt::prepare::staging;
+
+/// The longest that a task waits for its link to be stored.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The last task that ran with a row.
+#[derive(Message)]
+struct Link {
+    /// The key of that task's record, which exists only if the task succeeded.
+    #[prost(bytes = "bytes", tag = "1")]
+    key: Bytes,
+    #[prost(uint64, tag = "2")]
+    index: u64,
+}
+
+impl Lookup {
+    /// The outputs that are recorded under `key`, or else, if the job allows it, those of the same row at another index.
+    pub(super) async fn recall_by_index_or_row(
+        &self,
+        key: &Bytes,
+        versions: &Versions,
+    ) -> Result<Option<Manifest>, AttemptError> {
+        let by_index = self.recall(key).await;
+        if matches!(by_index, Ok(Some(_))) || !self.plan.spec().reuse_by_row {
+            return by_index;
+        }
+        let Some(url) = self.link_url(versions) else {
+            return by_index;
+        };
+
+        let link: Link = self
+            .stage
+            .read_record(&url)
+            .await
+            .map_err(|failure| staging(Cause::StageIn, failure))?;
+        if link.key.is_empty() || link.key == *key {
+            return by_index;
+        }
+
+        match self.recall(&link.key).await? {
+            Some(manifest) => Ok(Some(Manifest {
+                reused_index: Some(link.index),
+                ..manifest
+            })),
+            None => by_index,
+        }
+    }
+
+    /// Links the row of a task that is about to run to its key. A failure costs a later run and nothing else.
+    pub(super) async fn link_row(&self, key: &Bytes, versions: &Versions) {
+        let Some(url) = self.link_url(versions) else {
+            return;
+        };
+
+        let link = Link {
+            key: key.clone(),
+            index: self.task.index,
+        };
+        let stored = self.stage.put_object(&url, link.encode_to_vec().into());
+        if !matches!(tokio::time::timeout(TIMEOUT, stored).await, Ok(Ok(()))) {
+            tracing::warn!(attempt = %self.task.key, "cannot link the task's row for reuse");
+        }
+    }
+
+    fn link_url(&self, versions: &Versions) -> Option<String> {
+        let key = row_key(&self.labels.cluster, &self.task, versions)?;
+        let grid_prefix = &self.session_record.grid_prefix;
+        Some(format!(
+            "{grid_prefix}manifests/reuse/rows/{}",
+            hex::encode(key)
+        ))
+    }
+}
+
+/// The row in a form that doesn't depend on the order of its columns. `None` for a task without values, which only its
+/// index tells from the others.
+pub(super) fn canonical_row(task: &Task) -> Option<String> {
+    client::row::canonical(&task.row)
+        .ok()
+        .filter(|row| !row.is_empty())
+}
+
+/// The key without the index. Where a text has `{index}`, the index still counts, since texts are expanded.
+fn row_key(cluster: &str, task: &Task, versions: &Versions) -> Option<Bytes> {
+    key_as(cluster, task, versions, "", &canonical_row(task)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use proto::v1::{GrantedJob, JobSpec, Output, Resources};
+    use worker_core::Key;
+
+    use super::*;
+
+    fn key_of(word: &str, glob: &str, index: u64, row: &str) -> Option<Bytes> {
+        let output = Output {
+            glob: glob.to_owned(),
+            prefix: "s3://b/{job}/{index}/".to_owned(),
+            ..Output::default()
+        };
+        let spec = JobSpec {
+            command: vec![word.to_owned()],
+            outputs: vec![output],
+            ..JobSpec::default()
+        };
+        let task = Task {
+            key: Key {
+                job: 1,
+                ordinal: 0,
+                attempt: 1,
+            },
+            index,
+            row: row.to_owned(),
+            resources: Resources::default(),
+            job: Arc::new(GrantedJob {
+                spec: Some(spec),
+                ..GrantedJob::default()
+            }),
+        };
+        row_key("grid", &task, &Versions::default())
+    }
+
+    #[test]
+    fn a_row_matches_at_another_index_unless_the_task_is_told_its_index() {
+        let row = r#"{"a":1,"b":2}"#;
+        let reordered = r#"{"b":2,"a":1}"#;
+
+        assert!(key_of("{a}", "r", 0, row).is_some());
+        assert_eq!(key_of("{a}", "r", 0, row), key_of("{a}", "r", 7, reordered));
+        assert_ne!(key_of("x", "r", 0, row), key_of("x", "r", 0, r#"{"a":2}"#));
+        assert_ne!(
+            key_of("{index}", "r", 0, row),
+            key_of("{index}", "r", 7, row)
+        );
+        assert_ne!(
+            key_of("x", "{index}", 0, row),
+            key_of("x", "{index}", 7, row)
+        );
+    }
+
+    #[test]
+    fn tasks_without_values_have_no_row_to_match() {
+        assert_eq!(key_of("x", "r", 0, ""), None);
+        assert_eq!(key_of("x", "r", 0, "{}"), None);
+    }
+}

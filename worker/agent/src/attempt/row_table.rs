@@ -1,0 +1,190 @@
+//! The input `rows:41`: a job's tasks and their rows, as in the `tasks.csv` of a fetch.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::{cell, row::Row};
+use proto::{
+    inputs::{CALLS_VARIABLE, ROWS_SCHEME},
+    v1::{Cause, GetJobRequest, ListTasksRequest, TaskState, job_service_client::JobServiceClient},
+};
+use worker_core::{AttemptError, Key};
+
+use crate::session::connection::{Coordinators, request_of};
+
+/// Bytes of a table of rows. It is built in memory.
+const MAX_TABLE_BYTES: usize = 64 << 20;
+/// About the bytes of a record without its row.
+const RECORD_BYTES: usize = 20;
+
+struct ListedTask {
+    index: u64,
+    state: TaskState,
+    row: String,
+}
+
+/// The table of a job as CSV. The grid is asked in the name of `task`, which has its submitter's read permissions.
+pub async fn read(grid: &Coordinators, task: Key, job_id: u64) -> Result<Vec<u8>, AttemptError> {
+    let source = format!("{ROWS_SCHEME}{job_id}");
+    let failed = |problem: &str| AttemptError {
+        cause: Cause::StageIn,
+        detail: format!("{source}: {problem}"),
+        retryable: false,
+    };
+    let too_large = || {
+        failed(&format!(
+            "the table has more than {} MiB; pass the rows as a file",
+            MAX_TABLE_BYTES >> 20
+        ))
+    };
+
+    let must_have_rows = must_have_rows(grid, task, job_id, &source).await?;
+    let mut request = ListTasksRequest {
+        job_id,
+        rows: true,
+        ..ListTasksRequest::default()
+    };
+    let mut tasks = Vec::new();
+    let mut bytes = 0;
+    loop {
+        let response = grid.call(|channel| {
+            let request = request_of(task, request.clone());
+            async move { JobServiceClient::new(channel).list_tasks(request).await }
+        });
+        let page = response.await.map_err(|status| status.failure(&source))?;
+
+        for listed in page.tasks {
+            if must_have_rows && listed.row.is_empty() {
+                return Err(failed(
+                    "the job's rows have expired, or you may not read them",
+                ));
+            }
+            bytes += RECORD_BYTES + listed.row.len();
+            tasks.push(ListedTask {
+                index: listed.index,
+                state: listed.state(),
+                row: listed.row,
+            });
+        }
+
+        if bytes > MAX_TABLE_BYTES {
+            return Err(too_large());
+        }
+        if page.next_page_token.is_empty() {
+            break;
+        }
+        request.page_token = page.next_page_token;
+    }
+
+    // A large table takes seconds, which the agent's loop can't spare.
+    let written = tokio::task::spawn_blocking(move || csv(&tasks)).await;
+    written.ok().flatten().ok_or_else(too_large)
+}
+
+/// Whether each task of the job was submitted with a row.
+async fn must_have_rows(
+    grid: &Coordinators,
+    task: Key,
+    job_id: u64,
+    source: &str,
+) -> Result<bool, AttemptError> {
+    let response = grid.call(|channel| async move {
+        let request = GetJobRequest {
+            job_id,
+            ..GetJobRequest::default()
+        };
+        JobServiceClient::new(channel)
+            .get_job(request_of(task, request))
+            .await
+    });
+    let job = Box::pin(response)
+        .await
+        .map_err(|status| status.failure(source))?;
+
+    let spec = job.spec.unwrap_or_default();
+    let has_rows = spec
+        .array
+        .as_ref()
+        .is_some_and(|array| array.rows.is_some());
+    Ok(has_rows && !spec.env.contains_key(CALLS_VARIABLE))
+}
+
+/// The header and a record for each task; `None` beyond [`MAX_TABLE_BYTES`].
+fn csv(tasks: &[ListedTask]) -> Option<Vec<u8>> {
+    let columns = columns(tasks);
+    let mut table = String::from("directory,state");
+    for name in &columns {
+        push_cell(&mut table, &format!("row.{name}"));
+    }
+    table.push('\n');
+
+    for task in tasks {
+        let state = task.state.as_str_name().trim_start_matches("TASK_STATE_");
+        table.push_str(&task.index.to_string());
+        push_cell(&mut table, &state.to_ascii_lowercase());
+
+        let row = Row::parse(&task.row).unwrap_or_default();
+        let values: BTreeMap<&str, &str> = row.columns().collect();
+        for name in &columns {
+            let value = values.get(name.as_str()).copied();
+            push_cell(&mut table, value.unwrap_or_default());
+        }
+        table.push('\n');
+
+        if table.len() > MAX_TABLE_BYTES {
+            return None;
+        }
+    }
+    Some(table.into_bytes())
+}
+
+/// The names in all rows, in the order of their first appearance. Rows of JSON Lines may differ in their keys.
+fn columns(tasks: &[ListedTask]) -> Vec<String> {
+    let mut known = BTreeSet::new();
+    let mut columns = Vec::new();
+
+    for task in tasks {
+        let row = Row::parse(&task.row).unwrap_or_default();
+        for (name, _) in row.columns() {
+            if !known.contains(name) {
+                known.insert(name.to_owned());
+                columns.push(name.to_owned());
+            }
+        }
+    }
+    columns
+}
+
+/// Appends a comma and a cell, which is quoted as in RFC 4180.
+fn push_cell(table: &mut String, value: &str) {
+    let text = cell::text(value);
+
+    table.push(',');
+    if text.contains([',', '"', '\n']) {
+        table.push_str(&format!("\"{}\"", text.replace('"', "\"\"")));
+    } else {
+        table.push_str(&text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_has_all_columns_and_no_formula() {
+        let task = |index, state, row: &str| ListedTask {
+            index,
+            state,
+            row: row.to_owned(),
+        };
+        let tasks = [
+            task(0, TaskState::Succeeded, r#"{"lr":0.10,"name":"=1+1"}"#),
+            task(1, TaskState::Failed, r#"{"lr":-1,"note":"a, \"b\""}"#),
+        ];
+
+        let expected = "directory,state,row.lr,row.name,row.note\n\
+                        0,succeeded,0.10,'=1+1,\n\
+                        1,failed,-1,,\"a, \"\"b\"\"\"\n";
+        assert_eq!(csv(&tasks).as_deref(), Some(expected.as_bytes()));
+    }
+}
