@@ -4,6 +4,7 @@ pub mod authority;
 pub mod config;
 pub mod context;
 pub mod globals;
+pub mod names;
 pub mod oidc;
 pub mod s3;
 pub mod tunnel;

@@ -8,7 +8,7 @@ use proto::v1::{self, ListTasksRequest, LogStream, ReadLogsRequest, TaskState};
 use crate::{
     connection::context::{self, Context},
     failure::Failure,
-    grammar::{duration, pattern::Pattern, selector::Selector},
+    grammar::{duration, pattern::Pattern, selector::Selector, words::Word},
     tracking::{
         follow::{self, Printer, Selection},
         tail,
@@ -24,10 +24,11 @@ const MAX_LISTED: usize = 100_000;
 #[command(before_help = "Examples:
   millgrid logs 42                    # stdout to stdout, stderr to stderr
   millgrid logs -f 42.7
+  millgrid logs fit                   # your newest job with this name
   millgrid logs 42 --since 5m --grep '(?i)error|warning'
   millgrid logs 42 --stderr --tail 20 --attempt 1")]
 pub struct Args {
-    /// Jobs or tasks: 42, 42.7, 42.0-9, last
+    /// Jobs or tasks: 42, 42.7, 42.0-9, last, or the name of your newest job that has it
     #[arg(required = true, value_name = "JOB")]
     selectors: Vec<Selector>,
     /// Keep streaming until the tasks finish, across retries
@@ -94,8 +95,13 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let mut whole = Vec::new();
     let mut listed = Vec::new();
     for (selector, job, selection) in &jobs {
-        if args.follow && selector.tasks.is_empty() && args.tail.is_none() && args.attempt.is_none()
-        {
+        let follows_whole_job = args.follow
+            && selector.tasks.is_empty()
+            && args.tail.is_none()
+            && args.attempt.is_none();
+        let never_started = outcome::job_ended(job) && job.start_time.is_none();
+
+        if follows_whole_job && !never_started {
             whole.push(follow::job(&grid, job, selection));
         } else {
             listed.extend(in_order(&grid, (selector, job), &args, selection, context).await?);
@@ -123,6 +129,8 @@ async fn in_order(
     };
     let mut to_follow = Vec::new();
     let mut latest = 0;
+    let mut have_all_ended = true;
+    let mut first_state = None;
     loop {
         let page = grid.jobs().list_tasks(list.clone()).await?;
         latest = page
@@ -130,6 +138,8 @@ async fn in_order(
             .iter()
             .map(|task| task.attempt)
             .fold(latest, u32::max);
+        have_all_ended &= page.tasks.iter().all(outcome::task_ended);
+        first_state = first_state.or_else(|| page.tasks.first()?.state().word());
         for task in page
             .tasks
             .iter()
@@ -158,18 +168,41 @@ async fn in_order(
         }
         list.page_token = page.next_page_token;
     }
-    if latest == 0 && !args.follow {
+    if latest == 0 && have_all_ended {
+        context.note(&never_ran(selector, job, first_state));
+    } else if latest == 0 && !args.follow {
         context.note(&format!(
-            "{selector} has written nothing yet; `millgrid explain {selector}` shows why it is waiting"
+            "{selector} has written nothing yet; `millgrid explain {}` shows why it is waiting",
+            to_explain(selector, job)
         ));
     } else if latest < selection.attempt {
         return Err(
             Failure::not_found(format!("{selector} has no attempt {}", selection.attempt)).hint(
-                format!("see its attempts with `millgrid show {selector} --attempts`"),
+                format!(
+                    "see its attempts with `millgrid show {} --attempts`",
+                    to_explain(selector, job)
+                ),
             ),
         );
     }
     Ok(to_follow)
+}
+
+/// The note for a job or tasks that have ended in this state without an attempt.
+fn never_ran(selector: &Selector, job: &v1::Job, state: Option<String>) -> String {
+    format!(
+        "{selector} has no log, because it never ran ({}); `millgrid explain {}` shows why",
+        state.unwrap_or_default(),
+        to_explain(selector, job)
+    )
+}
+
+/// The argument for `explain`, which takes one task or a whole job.
+fn to_explain(selector: &Selector, job: &v1::Job) -> String {
+    match selector.single() {
+        Some(index) => format!("{}.{index}", job.id),
+        None => job.id.to_string(),
+    }
 }
 
 /// Whether the log of a task is worth a call.

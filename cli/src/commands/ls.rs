@@ -9,7 +9,7 @@ use proto::v1::{self, JobState, ListJobsRequest};
 use tokio::sync::mpsc;
 
 use crate::{
-    connection::context::Context,
+    connection::{context::Context, names},
     failure::Failure,
     grammar::{duration, pairs, words},
     tracking::{live_list, task_reports},
@@ -29,6 +29,7 @@ const PAGE: usize = 1000;
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
   millgrid ls                         # your unfinished jobs
+  millgrid ls --name fit              # your jobs with this name, including finished ones
   millgrid ls --all --since 2d        # everyone's jobs, including finished ones
   millgrid ls --all --cost            # estimated cost, from pool prices
   millgrid ls -s running,failed -q gpu -l team=ml -o json")]
@@ -36,6 +37,9 @@ pub struct Args {
     /// Only jobs in these states
     #[arg(short, long, value_name = "STATE,...", value_delimiter = ',', value_parser = words::job_state)]
     state: Vec<JobState>,
+    /// Only jobs with exactly this name, including finished ones
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    name: Option<String>,
     /// Only jobs in this queue
     #[arg(short, long)]
     queue: Option<String>,
@@ -73,9 +77,16 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             .checked_sub(since)
             .unwrap_or(SystemTime::UNIX_EPOCH)
     });
+    let has_name = args.name.is_some();
+    let states: &[JobState] = if has_name && args.state.is_empty() {
+        &names::ALL_STATES
+    } else {
+        &args.state
+    };
     let request = ListJobsRequest {
         all: args.all,
-        states: args.state.iter().map(|state| i32::from(*state)).collect(),
+        states: states.iter().map(|state| i32::from(*state)).collect(),
+        name_contains: args.name.unwrap_or_default(),
         queue: args.queue.unwrap_or_default(),
         labels: args.label.into_iter().collect(),
         created_after: since.map(Into::into),
@@ -97,10 +108,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     if table {
         // One extra row reveals whether more jobs exist.
         let shown = limit.unwrap_or(TABLE_ROWS);
-        let mut jobs = grid
-            .jobs()
-            .list_up_to(request, Some(shown + usize::from(limit.is_none())))
-            .await?;
+        let mut jobs = names::list(&grid, request, shown + usize::from(limit.is_none())).await?;
         let more = jobs.len() > shown;
         jobs.truncate(shown);
         task_reports::fill(&grid, &mut jobs).await;
@@ -108,6 +116,8 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         if rows.is_empty() {
             let all = if args.all {
                 ""
+            } else if has_name {
+                "; `--all` includes other users' jobs"
             } else {
                 "; `millgrid ls --all` includes finished jobs and other users' jobs"
             };
@@ -162,12 +172,20 @@ fn pages(
     let (sender, pages) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut left = limit;
-        request.page_size = left.min(first_page) as u32;
+        let mut page_size = first_page;
         loop {
-            let page = grid.jobs().list(request.clone()).await.map(|page| {
-                left = left.saturating_sub(page.jobs.len());
-                (request.page_token, request.page_size) =
-                    (page.next_page_token, left.min(PAGE) as u32);
+            request.page_size = if request.name_contains.is_empty() {
+                left.min(page_size) as u32
+            } else {
+                names::PAGE_JOBS
+            };
+            page_size = PAGE;
+
+            let page = grid.jobs().list(request.clone()).await.map(|mut page| {
+                page.jobs.retain(|job| names::matches(&request, job));
+                page.jobs.truncate(left);
+                left -= page.jobs.len();
+                request.page_token = page.next_page_token;
                 page.jobs
             });
             let last = page.is_err() || left == 0 || request.page_token.is_empty();

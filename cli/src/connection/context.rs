@@ -17,6 +17,7 @@ use crate::{
     connection::{
         config::{self, Config},
         globals::Globals,
+        names,
         s3::Store,
     },
     failure::Failure,
@@ -172,10 +173,11 @@ fn tell_release(theirs: &str) {
     }
 }
 
-/// The number of a job.
+/// The number of a job. A name selects the caller's newest job with that name.
 pub async fn job_id(grid: &client::Grid, job: JobRef) -> Result<u64, Failure> {
     match job {
         JobRef::Id(id) => Ok(id),
+        JobRef::Name(name) => names::newest(grid, name).await,
         JobRef::Last => Ok(grid
             .jobs()
             .get(GetJobRequest {

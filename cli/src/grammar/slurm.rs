@@ -297,8 +297,7 @@ pub fn dependencies(text: &str) -> Result<Dependencies, Malformed> {
                     "`{job}` is one element of an array; {way_out}"
                 )));
             }
-            let job = job
-                .parse()
+            let job = JobRef::numbered(job)
                 .map_err(|problem| Malformed::new(format!("`{part}`: {problem}")))?;
             all.jobs.push((kind, job));
         }

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::{
+    connection::names,
     failure::Failure,
     grammar::duration,
     view::{outcome, times::moment},
@@ -73,11 +74,7 @@ pub async fn follow(
         let mut watch = watch(grid, filter);
         watch.next().await?;
         let pause = sleep(RELIST_INTERVAL);
-        match grid
-            .jobs()
-            .list_up_to(filter.clone(), Some(limit.saturating_add(1)))
-            .await
-        {
+        match names::list(grid, filter.clone(), limit.saturating_add(1)).await {
             Ok(jobs) => {
                 board.replace(LiveJobList {
                     changed: true,
@@ -123,6 +120,7 @@ pub fn matches(filter: &ListJobsRequest, job: &Job) -> bool {
 pub fn concerns(filter: &ListJobsRequest, job: &Job) -> bool {
     (filter.states.is_empty() || filter.states.contains(&job.state))
         && (filter.queue.is_empty() || filter.queue == job.queue)
+        && names::matches(filter, job)
         && (filter.created_after.is_none()
             || moment(job.create_time) >= moment(filter.created_after))
 }

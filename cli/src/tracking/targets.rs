@@ -5,11 +5,14 @@ use std::io::{self, IsTerminal, Write};
 use proto::v1::{IndexRange, Job, JobState, ListJobsRequest};
 
 use crate::{
-    connection::context::{self, Context},
+    connection::{
+        context::{self, Context},
+        names,
+    },
     failure::Failure,
     grammar::{
         pairs,
-        selector::Selector,
+        selector::{JobRef, Selector},
         words::{self, Word},
     },
     terminal::{self, tell},
@@ -32,7 +35,7 @@ const SHOWN_JOBS: usize = 10;
 /// Selectors or filters, as given.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Targets {
-    /// Jobs: 42, last; for cancel, retry and requeue also tasks: 42.7, 42.0-9
+    /// Jobs: 42, last, or a name that only one of your jobs has; for cancel, retry and requeue also tasks: 42.7, 42.0-9
     #[arg(value_name = "JOB", required_unless_present_any = ["state", "label", "queue"], conflicts_with_all = ["state", "label", "queue", "all"])]
     pub selectors: Vec<Selector>,
     /// Instead of IDs, select your jobs in these states
@@ -71,10 +74,11 @@ impl Targets {
     ) -> Result<SelectedJobs, Failure> {
         let mut jobs = Vec::new();
         for selector in &self.selectors {
-            jobs.push((
-                context::job_id(grid, selector.job).await?,
-                selector.tasks.clone(),
-            ));
+            let job_id = match selector.job {
+                JobRef::Name(name) => names::only(grid, name).await?,
+                job @ (JobRef::Id(_) | JobRef::Last) => context::job_id(grid, job).await?,
+            };
+            jobs.push((job_id, selector.tasks.clone()));
         }
         if !jobs.is_empty() {
             return Ok(SelectedJobs {

@@ -250,7 +250,7 @@ impl Model {
                 log: None,
             }),
             Some(opened) => Some(OpenedJob {
-                log: name.parse::<Selector>().ok().and_then(|task| task.single()),
+                log: Selector::numbered(name).ok().and_then(|task| task.single()),
                 ..opened
             }),
         });
