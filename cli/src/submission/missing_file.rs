@@ -1,13 +1,14 @@
-//! The hint for a task that failed because it lacked a file which exists on this machine.
+//! The hint for a task that failed because it didn't find a file which exists on this machine.
 
-use std::{path::Path, time::Duration};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
-use proto::v1::{Cause, Job, LogStream, ReadLogsRequest};
+use proto::v1::{Cause, Job, JobSpec, LogStream, ReadLogsRequest};
 use tokio::time::timeout;
 
-use super::archive;
+use super::{archive, script};
 use crate::{
     connection::context::Context,
+    local::files,
     terminal::{one_line, tell},
     tracking::tail,
 };
@@ -25,6 +26,29 @@ const MISSING_FILE_PHRASES: [&str; 6] = [
 const LINES: usize = 20;
 /// The hint is skipped if the log can't be read by then.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+/// The bytes at a file's start in which its `#!` line is looked for.
+const SHEBANG_BYTES: usize = 256;
+
+/// Whether a task had a file, as far as its spec and this machine can tell.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Presence {
+    /// It was among the task's inputs, or the task ran in this directory.
+    Present,
+    /// It was shipped if the current directory is the job's project.
+    Likely,
+    /// It wasn't sent, and this is the way to send it.
+    Absent(String),
+}
+
+/// The way in which a task used the file that it didn't find.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Use {
+    /// As a program without a `/`, which is looked up on the `PATH`.
+    ProgramName,
+    /// As the path of a program.
+    ProgramPath,
+    Other,
+}
 
 /// Prints the hint on stderr, if it applies to the job's first failure.
 pub async fn hint(job: &Job, grid: &client::Grid, context: &Context) {
@@ -63,41 +87,137 @@ pub async fn hint(job: &Job, grid: &client::Grid, context: &Context) {
     let Some(path) = missing_file(&errors, |path| Path::new(path).is_file()) else {
         return;
     };
-    let advice = match spec.project() {
-        _ if path.starts_with('/') => {
-            "send its directory with `--ship DIR`, and name it by a path relative to that"
-        }
-        None => "send this directory with the job: `--ship .`",
-        Some(_) => &advice_for_project(&path),
+
+    let is_shared = path.starts_with('/') && context.config.dev;
+    let presence = if is_shared {
+        Presence::Present
+    } else {
+        presence(&path, spec)
     };
-    // The task had the file if it was uploaded, or if it ran in this directory.
-    let had_it = spec
-        .files
-        .iter()
-        .any(|file| file.path == path.trim_start_matches("./"))
-        || std::env::current_dir().is_ok_and(|here| here == Path::new(&spec.chdir))
-        || (path.starts_with('/') && context.config.dev);
-    if !had_it {
-        tell!(
-            "hint: `{}` exists on this machine but not on the worker; {}",
-            one_line(&path),
-            one_line(advice)
-        );
+    if let Some(advice) = advice(&path, use_of(&path, &errors), presence) {
+        tell!("hint: {}", one_line(&advice));
     }
 }
 
-/// The way to send a file that a project lacks, if the current directory is the project.
-fn advice_for_project(path: &str) -> String {
-    let lines = archive::lines_to_ship(Path::new("."), Path::new(path)).unwrap_or_default();
-    if lines.is_empty() {
-        return "put it into the directory that you ship, or send it with `--in`".to_owned();
+fn presence(path: &str, spec: &JobSpec) -> Presence {
+    let file = Path::new(path.trim_start_matches("./"));
+    let mut destinations = (spec.files.iter().map(|one| &one.path))
+        .chain(spec.inputs.iter().map(|one| &one.path))
+        .chain(spec.archives.iter().map(|one| &one.path));
+
+    let is_input = destinations.any(|destination| file.starts_with(destination));
+    let ran_here = std::env::current_dir().is_ok_and(|here| here == Path::new(&spec.chdir));
+    if is_input || ran_here {
+        return Presence::Present;
     }
-    let steps = Vec::from_iter(
-        lines
-            .iter()
-            .map(|(line, file)| format!("the line `{line}` to `{}`", file.display())),
-    );
-    format!("to ship it, append {}", steps.join(", and "))
+
+    let absent = |way: &str| Presence::Absent(way.to_owned());
+    if file.is_absolute() {
+        return absent(
+            "send its directory with `--ship DIR`, and name it by a path relative to that",
+        );
+    }
+    if spec.project().is_none() {
+        return absent("send this directory with the job: `--ship .`");
+    }
+
+    let Some(lines) = archive::lines_to_ship(Path::new("."), file) else {
+        return absent("put it into the directory that you ship, or send it with `--in`");
+    };
+    if lines.is_empty() {
+        return Presence::Likely;
+    }
+    let steps = lines
+        .iter()
+        .map(|(line, file)| format!("the line `{line}` to `{}`", file.display()));
+    absent(&format!(
+        "to ship it, append {}",
+        Vec::from_iter(steps).join(", and ")
+    ))
+}
+
+/// Tells from the words of a shell, or those that stand for a worker's, whether the file was to be run.
+fn use_of(path: &str, errors: &str) -> Use {
+    let phrases = [
+        " not found",
+        ": not found",
+        ": command not found",
+        ": cannot execute",
+    ];
+    let is_program = phrases
+        .iter()
+        .any(|phrase| errors.contains(&format!("{path}{phrase}")));
+
+    match (is_program, path.contains('/')) {
+        (true, false) => Use::ProgramName,
+        (true, true) => Use::ProgramPath,
+        (false, _) => Use::Other,
+    }
+}
+
+fn advice(path: &str, used_as: Use, presence: Presence) -> Option<String> {
+    if let Presence::Absent(way) = presence {
+        let then = match used_as {
+            Use::ProgramName => format!(", and run it as `{}`", command_for(path)),
+            Use::ProgramPath | Use::Other => String::new(),
+        };
+        return Some(format!(
+            "`{path}` exists on this machine but not on the worker; {way}{then}"
+        ));
+    }
+
+    if used_as == Use::ProgramName {
+        return Some(format!(
+            "a program without a `/` is looked up on the worker's PATH, not in the task's directory; write `{}`",
+            command_for(path)
+        ));
+    }
+    if used_as == Use::ProgramPath
+        && let Some(problem) = interpreter_problem(path)
+    {
+        return Some(problem);
+    }
+
+    (presence == Presence::Likely).then(|| {
+        format!(
+            "the task didn't find `{path}`, which exists here; it starts in its copy of the shipped directory, so check \
+             that the path is relative to that"
+        )
+    })
+}
+
+/// The command that runs a file of the task's directory.
+fn command_for(name: &str) -> String {
+    let is_executable =
+        fs::metadata(name).is_ok_and(|found| found.permissions().mode() & 0o100 != 0);
+    if is_executable {
+        return format!("./{name}");
+    }
+
+    let interpreter = Path::new(name)
+        .extension()
+        .and_then(script::interpreter_for);
+    format!("{} {name}", interpreter.unwrap_or("sh"))
+}
+
+/// The reason why a script that is there may not be found: the kernel reports a missing interpreter in the same words.
+fn interpreter_problem(path: &str) -> Option<String> {
+    let start = files::read_bounded(Some(Path::new(path)), SHEBANG_BYTES).ok()?;
+    let start = String::from_utf8_lossy(&start);
+    let line = start.strip_prefix("#!")?.split('\n').next()?;
+
+    if line.ends_with('\r') {
+        return Some(format!(
+            "`{path}` has DOS line endings, which spoil its `#!` line; convert them, e.g. with `dos2unix`"
+        ));
+    }
+    let interpreter = line.split_whitespace().next()?;
+    let is_everywhere = ["/bin/sh", "/usr/bin/env"].contains(&interpreter);
+    (!is_everywhere).then(|| {
+        format!(
+            "if `{path}` was sent, the worker lacks its interpreter `{interpreter}`; change its `#!` line"
+        )
+    })
 }
 
 /// The first file that `errors` report as missing and that `is_local` accepts.
@@ -136,6 +256,23 @@ fn missing_file(errors: &str, is_local: impl Fn(&str) -> bool) -> Option<String>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_that_was_sent_is_never_called_absent() {
+        let hint = |errors, presence| advice("fit.py", use_of("fit.py", errors), presence);
+
+        for errors in ["fit.py not found", "sh: 1: fit.py: not found"] {
+            for presence in [Presence::Present, Presence::Likely] {
+                let hint = hint(errors, presence).unwrap();
+                assert!(hint.ends_with("write `python3 fit.py`"), "{hint}");
+            }
+        }
+
+        let opened = "cat: fit.py: No such file or directory";
+        assert_eq!(hint(opened, Presence::Present), None);
+        let likely = hint(opened, Presence::Likely).unwrap();
+        assert!(!likely.contains("not on the worker"), "{likely}");
+    }
 
     #[test]
     fn a_local_file_is_recognized_in_the_errors_of_common_programs() {

@@ -205,9 +205,10 @@ pub fn check(
             let file = file
                 .map(Path::to_owned)
                 .or(project.map(|project| project.join(place)));
-            Ok(Vec::from_iter(
-                file.and_then(|file| manifests::listed(&file, place, project)),
-            ))
+            let Some(file) = file else {
+                return Ok(Vec::new());
+            };
+            Ok(Vec::from_iter(manifests::listed(&file, place, project)?))
         }
     }
 }

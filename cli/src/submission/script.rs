@@ -118,7 +118,8 @@ impl Script {
     }
 }
 
-fn interpreter_for(extension: &OsStr) -> Option<&'static str> {
+/// The program that runs files with this extension.
+pub fn interpreter_for(extension: &OsStr) -> Option<&'static str> {
     INTERPRETERS
         .into_iter()
         .find(|(known, _)| extension.eq_ignore_ascii_case(known))

@@ -1,6 +1,6 @@
 //! Finds the reasons why a worker would build another environment than the same tool does here.
 //!
-//! The Python package has the same rules in `_manifests.py`, except the one about ignored files.
+//! The Python package has the same rules in `_manifests.py`, except the one about ignored files, and only warns of paths.
 
 use std::{
     collections::BTreeSet,
@@ -125,8 +125,9 @@ pub fn pixi(project: &Path) -> Result<Vec<String>, Failure> {
     )))
 }
 
-/// Warns of the first path in a requirements or conda file that workers won't have. `place` is the file's own path there.
-pub fn listed(file: &Path, place: &str, project: Option<&Path>) -> Option<String> {
+/// Looks for paths in a requirements or conda file that workers won't have. Fails if the build can't succeed, and otherwise
+/// warns of the first. `place` is the file's own path on the workers.
+pub fn listed(file: &Path, place: &str, project: Option<&Path>) -> Result<Option<String>, Failure> {
     let is_yaml = |path: &Path| {
         path.extension()
             .is_some_and(|suffix| suffix == "yml" || suffix == "yaml")
@@ -138,6 +139,7 @@ pub fn listed(file: &Path, place: &str, project: Option<&Path>) -> Option<String
     } else {
         PathBuf::new()
     };
+    let mut warning = None;
     let mut seen = BTreeSet::new();
     let mut pending = vec![(file.to_owned(), place)];
     while let Some((file, place)) = pending.pop() {
@@ -166,18 +168,37 @@ pub fn listed(file: &Path, place: &str, project: Option<&Path>) -> Option<String
                 .filter(|_| is_include || is_links)
                 .or_else(|| shipped(&from_start).filter(|_| !is_include));
             let Some(next) = found else {
-                return Some(not_shipped(&place.to_string_lossy(), path));
+                let may_be_channel = is_yaml(&place) && !line.starts_with('-');
+                let place = place.to_string_lossy();
+                if !is_links && !may_be_channel && is_always_needed(line, path) {
+                    return Err(missing_for_build(&place, path));
+                }
+                warning.get_or_insert_with(|| not_shipped(&place, path));
+                continue;
             };
             if seen.len() == MAX_FILES || !seen.insert(next.1.clone()) {
                 continue;
             }
-            if let Some(note) = project.and_then(|project| ignored(project, &next.1)) {
-                return Some(note);
-            }
+            warning = warning.or_else(|| ignored(project?, &next.1));
             pending.extend(is_include.then_some(next));
         }
     }
-    None
+    Ok(warning)
+}
+
+/// Whether the build reads this path of a line in any case, and can only find it among the files that are sent. Workers may
+/// have an absolute path, and a marker may exclude them.
+fn is_always_needed(line: &str, path: &str) -> bool {
+    let is_relative = !path.is_empty() && !path.starts_with(['/', '~']) && !path.contains('%');
+    is_relative && !line.contains(';')
+}
+
+fn missing_for_build(file: &str, path: &str) -> Failure {
+    let message = format!(
+        "`{file}` names `{path}`, which is not sent to the workers, so they can't build the environment"
+    );
+    Failure::usage("", message)
+        .hint("ship a directory that contains both, with `--ship DIR`, or replace that line with the packages themselves")
 }
 
 /// The local path on a line of a requirements file, and whether it is another such file.
@@ -299,4 +320,32 @@ fn read(file: &Path) -> Option<Value> {
 fn text(file: &Path) -> Option<String> {
     let content = file.is_file().then(|| files::read_settings(file))?.ok()?;
     Some(encoding_rs::UTF_8.decode(&content).0.into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_path_that_the_build_cannot_do_without_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let project = folder.path().canonicalize().unwrap();
+        let file = project.join("r.txt");
+        fs::write(project.join("base.txt"), "").unwrap();
+        let check = |text: &str, project: Option<&Path>| {
+            fs::write(&file, text).unwrap();
+            listed(&file, "r.txt", project)
+        };
+
+        assert_eq!(check("-r base.txt", Some(&project)).unwrap(), None);
+        let refused = check("-r base.txt", None).unwrap_err().to_string();
+        assert!(refused.contains("`base.txt`"), "{refused}");
+        assert!(check("-e /opt/lib\n-e ../lib", Some(&project)).is_err());
+
+        for text in ["-e /opt/lib", "-e ../lib ; os_name == 'nt'", "-f ../wheels"] {
+            assert!(check(text, Some(&project)).unwrap().is_some(), "{text}");
+        }
+    }
 }
