@@ -13,6 +13,7 @@ pub mod pairs;
 pub mod pattern;
 pub mod resources;
 pub mod retrying;
+pub mod reuse;
 pub mod role;
 pub mod selector;
 pub mod slurm;

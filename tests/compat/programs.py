@@ -47,6 +47,9 @@ def flags(program: Path, *words: str) -> Iterator[str]:
         elif option := re.match(r"(?:  (-\w)(?:, |\b)| {6}(?=--))(--[\w-]+)?( <|\[=| \[<)?", line):
             names = [name for name in option.group(1, 2) if name]
             yield from (f"{scope} {name}{' VALUE' if option[3] else ''}" for name in names)
+            if option[3] == "[=":
+                # A value that needs its `=` is optional, so the flag also works as one that takes none.
+                yield from (f"{scope} {name}" for name in names)
             flag = names[-1]
         elif re.match(r"  [<\[]", line):
             flag = "ARGUMENT"

@@ -15,7 +15,7 @@ use crate::{
     failure::Failure,
     submission::{
         build::{self, Positionals, PreparedJob},
-        image,
+        fetch_directory, image,
         options::Options,
         send,
     },
@@ -108,7 +108,11 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         return Err(Failure::usage("forward", "an array has several tasks")
             .hint("submit it, and choose one with `millgrid task forward JOB.INDEX PORT`"));
     }
-    fetch::check(args.fetch.as_deref(), slice::from_ref(&prepared))?;
+    let jobs = slice::from_ref(&prepared);
+    fetch::check(args.fetch.as_deref(), jobs)?;
+    if let Some(warning) = fetch_directory::warning(args.fetch.as_deref(), jobs) {
+        context.note(&warning);
+    }
 
     let options = MirrorOptions {
         request_id: args.request_id,

@@ -12,7 +12,7 @@ use super::{job::fetch, wait};
 use crate::{
     connection::context::{self, Context},
     failure::Failure,
-    submission::{image, missing_file, send, stdin, workload::Workload},
+    submission::{fetch_directory, image, missing_file, send, stdin, workload::Workload},
     terminal::{self, progress::Progress, tell},
     tracking::{
         advice, blocked,
@@ -45,11 +45,14 @@ const STDIN_WARNING: &str =
   millgrid submit --each-line urls.txt -- ./get {line}
   millgrid submit --each-csv params.csv -- ./fit --lr {lr} --depth {depth}
   millgrid submit --sweep lr=0.1,0.01 --sweep seed=0..9 -- ./fit {lr} {seed}
+  millgrid submit --each-csv samples.csv --sweep k=21,31 --in '{file}:reads.fq' -- ./count {k} reads.fq
+  millgrid submit --reuse=row --sweep seed=0..9 --out fit.json -- ./fit {seed}
   millgrid submit -f job.toml --set lr=0.3
   millgrid submit --in s3://b/in/{index}.fq:reads.fq --out 'res/*.bam=s3://b/out/{job}/{index}/' -- ./align reads.fq
   millgrid submit --nodes 4 --gpus 8 -- torchrun train.py
   millgrid submit --at 18:00 -- ./report
   millgrid submit --after 41,42 -- ./merge
+  millgrid submit --after fit --in job:fit/:parts --in rows:fit:tasks.csv -- ./merge
   millgrid submit --retries 3 --retry-on exit_code=75,signal --mem 8G --mem-growth 1.5..32G -- ./fit
   millgrid submit --constraint architecture=x86_64 --prefer lifecycle=spot --license matlab -- ./solve"
 )]
@@ -95,6 +98,9 @@ impl Args {
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let mut flow = args.workload.clone().build(context).await?;
     fetch::check(args.fetch.as_deref(), &flow.jobs)?;
+    if let Some(warning) = fetch_directory::warning(args.fetch.as_deref(), &flow.jobs) {
+        context.note(&warning);
+    }
 
     let has_time_limit = flow.jobs.iter().any(|job| job.spec.time_limit.is_some());
     if args.returns_at_once() && !has_time_limit {

@@ -1,15 +1,21 @@
 //! `--in SRC:DST`, `--out GLOB[=PREFIX]` and `--checkpoint DIR:TIME`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use proto::{v1, web};
+use proto::{
+    inputs::{JOB_SCHEME, ROWS_SCHEME},
+    template, v1, web,
+};
 
 use super::{Malformed, array, duration, selector::JobRef};
+
+/// The destination of a table of rows, unless the input names one.
+const DEFAULT_TABLE_PATH: &str = "tasks.csv";
 
 /// An input that is staged into a task's directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StagedInput {
-    /// An input that the worker fetches.
+    /// An input that the worker fetches. Its source may turn out to be a local file of each task.
     Fetched(v1::Input),
     /// A local file that is uploaded with the job.
     Local {
@@ -27,8 +33,42 @@ pub enum StagedInput {
     },
 }
 
+impl StagedInput {
+    /// Makes a local path with placeholders an input that each task fills in, unless a file in `folder` has that very name.
+    pub fn per_task_if_template(self, folder: &Path) -> Self {
+        let Self::Local { file, path } = &self else {
+            return self;
+        };
+        let Some(source) = file.to_str() else {
+            return self;
+        };
+        if template::placeholders(source).is_empty() || folder.join(file).exists() {
+            return self;
+        }
+
+        fetched(source, path)
+    }
+}
+
+fn fetched(source: &str, path: &str) -> StagedInput {
+    StagedInput::Fetched(v1::Input {
+        source: source.to_owned(),
+        path: path.to_owned(),
+        jobs_back: 0,
+    })
+}
+
 /// The value of `--in`: split at the last `:` behind the scheme; without a destination, the base name.
 pub fn input(text: &str) -> Result<StagedInput, Malformed> {
+    if let Some(rest) = text.strip_prefix(ROWS_SCHEME) {
+        match rest.rsplit_once(':') {
+            Some((job, path)) => return table_of_rows(job, path),
+            None if JobRef::numbered(rest).is_ok() => return table_of_rows(rest, ""),
+            // A local file that is called `rows`, and its destination.
+            None => {}
+        }
+    }
+
     let scheme = scheme(text);
     if scheme.is_empty() && text.contains("://") {
         return Err(not_a_source());
@@ -45,18 +85,22 @@ pub fn input(text: &str) -> Result<StagedInput, Malformed> {
     let job = source
         .strip_prefix("job:")
         .and_then(|rest| rest.split(['.', '/']).next());
-    if job.is_some_and(|job| !matches!(job.parse(), Ok(JobRef::Id(_)))) {
+    if job.is_some_and(|job| job.contains('{')) {
         return Err(not_a_job());
     }
     staged(source, path)
 }
 
-/// An input from `source` that is staged at `path`; if that is empty, at the source's base name. After `job:` it also
-/// takes the `id` of a job in a job file, which the caller must resolve.
+/// An input from `source` that is staged at `path`; if that is empty, at the source's base name. After `job:` and `rows:`
+/// it also takes a job's name, or its `id` in a job file, which the caller must resolve.
 pub fn staged(source: &str, path: &str) -> Result<StagedInput, Malformed> {
+    if let Some(job) = source.strip_prefix(ROWS_SCHEME) {
+        return table_of_rows(job, path);
+    }
+
     let scheme = scheme(source);
-    // A leading placeholder may expand to any scheme. It can't name a local file, which is the same for all tasks.
-    let first = proto::template::placeholders(source).into_iter().next();
+    // A leading placeholder may expand to any scheme, or to a local file.
+    let first = template::placeholders(source).into_iter().next();
     let begins_with_placeholder =
         first.is_some_and(|name| source.starts_with(&format!("{{{name}}}")));
     let mut rest = &source[scheme.len()..];
@@ -90,23 +134,60 @@ pub fn staged(source: &str, path: &str) -> Result<StagedInput, Malformed> {
         .unwrap_or_default();
     let path = if path.is_empty() { base } else { path };
     check_path(path, "the destination")?;
-    let path = path.to_owned();
     Ok(match scheme {
         "" if !begins_with_placeholder => StagedInput::Local {
             file: PathBuf::from(source),
-            path,
+            path: path.to_owned(),
         },
-        _ => StagedInput::Fetched(v1::Input {
-            source: source.to_owned(),
-            path,
-            jobs_back: 0,
-        }),
+        _ => fetched(source, path),
     })
+}
+
+/// The input `rows:JOB`.
+fn table_of_rows(job: &str, path: &str) -> Result<StagedInput, Malformed> {
+    if job.parse::<JobRef>().is_err() {
+        return Err(Malformed::new(
+            "not `rows:41` or `rows:41:PATH`; a table has the rows of a whole job",
+        ));
+    }
+
+    let path = if path.is_empty() {
+        DEFAULT_TABLE_PATH
+    } else {
+        path
+    };
+    check_path(path, "the destination")?;
+    Ok(fetched(&format!("{ROWS_SCHEME}{job}"), path))
+}
+
+/// The word for the job in a source `job:WORD[.INDEX]/PATH` or `rows:WORD`; `None` for any other source.
+pub fn job_word(source: &str) -> Option<&str> {
+    if let Some(word) = source.strip_prefix(ROWS_SCHEME) {
+        return Some(word);
+    }
+
+    let (task, _) = source.strip_prefix(JOB_SCHEME)?.split_once('/')?;
+    let first_part = task.split('.').next().unwrap_or(task);
+    let is_number = first_part.bytes().all(|byte| byte.is_ascii_digit());
+
+    // Both a name and a placeholder may contain dots.
+    let fixed = task.split('{').next().unwrap_or(task);
+    match fixed.rsplit_once('.') {
+        _ if is_number => Some(first_part),
+        Some((word, index)) if index.bytes().all(|byte| byte.is_ascii_digit()) => Some(word),
+        _ => Some(task),
+    }
+}
+
+/// Replaces `word`, which follows the scheme of a source, by a job's number.
+pub fn set_job_number(source: &mut String, word: &str, number: u64) {
+    let start = source.find(':').map_or(0, |colon| colon + 1);
+    source.replace_range(start..start + word.len(), &number.to_string());
 }
 
 fn not_a_source() -> Malformed {
     Malformed::new(
-        "sources are `s3://bucket/key`, `job:41/PATH`, `https://HOST/PATH#sha256=HEX` or a local file",
+        "sources are `s3://bucket/key`, `job:41/PATH`, `rows:41`, `https://HOST/PATH#sha256=HEX` or a local file",
     )
 }
 
@@ -228,14 +309,14 @@ fn check_job(rest: &str) -> Result<(), Malformed> {
         .split_once('.')
         .map_or((task, None), |(job, index)| (job, Some(index)));
     let known =
-        job.parse::<JobRef>().is_ok() || job.contains(|letter: char| !letter.is_ascii_digit());
+        JobRef::numbered(job).is_ok() || job.contains(|letter: char| !letter.is_ascii_digit());
     // The index may be the task's own, as a placeholder.
     let index = index.is_none_or(|index| {
-        !proto::template::placeholders(index).is_empty()
+        !template::placeholders(index).is_empty()
             || array::index_ranges(index).is_ok_and(|ranges| ranges.len() == 1)
     });
     // An id may contain dots, so its index is left to the job file.
-    if !known || (!index && job.parse::<JobRef>().is_ok()) {
+    if !known || (!index && JobRef::numbered(job).is_ok()) {
         return Err(not_a_job());
     }
     if path.is_empty() {
@@ -292,6 +373,31 @@ mod tests {
             "..",
         ] {
             check_input(text, None);
+        }
+    }
+
+    #[test]
+    fn a_table_of_rows_is_told_from_a_file_that_is_called_rows() {
+        check_input("rows:41", Some(("rows:41", "tasks.csv")));
+        check_input("rows:41:in/t.csv", Some(("rows:41", "in/t.csv")));
+        check_input("rows:fit:t.csv", Some(("rows:fit", "t.csv")));
+        check_input("rows:data", Some(("rows", "data")));
+        for text in ["rows:41.7:t.csv", "rows::t.csv", "rows:41:../t.csv"] {
+            check_input(text, None);
+        }
+    }
+
+    #[test]
+    fn the_job_of_a_source_is_found_before_its_index() {
+        for (source, expected) in [
+            ("job:41.0-9/x", Some("41")),
+            ("job:train.py/x", Some("train.py")),
+            ("job:train.py.7/x", Some("train.py")),
+            ("job:fit.{task.id}/", Some("fit")),
+            ("rows:fit.2", Some("fit.2")),
+            ("s3://b/job:41/", None),
+        ] {
+            assert_eq!(job_word(source), expected, "{source}");
         }
     }
 

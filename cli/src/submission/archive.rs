@@ -3,6 +3,7 @@
 mod content;
 mod ignored;
 mod listing;
+mod packs;
 mod pattern;
 mod tracked;
 mod upload;
@@ -23,7 +24,7 @@ use proto::{
     v1::{Archive, JobSpec},
 };
 
-pub use self::ignored::lines_to_ship;
+pub use self::ignored::{is_fetched, line_to_leave_out, lines_to_ship};
 use self::{content::Content, listing::Listing};
 use crate::{connection::context::Context, failure::Failure, terminal::progress, view};
 
@@ -44,12 +45,21 @@ pub struct Source {
 }
 
 impl Source {
-    fn is_project(&self) -> bool {
+    /// Whether this is the directory of `--ship`.
+    pub fn is_project(&self) -> bool {
         self.path == PROJECT_PATH
     }
 
     fn option(&self) -> &'static str {
         if self.is_project() { "ship" } else { "in" }
+    }
+
+    /// The files that would be sent; none if they can't be listed.
+    pub fn files(&self) -> Vec<PathBuf> {
+        let listing = fs::canonicalize(&self.local)
+            .ok()
+            .and_then(|root| Listing::of(root, self.is_project()).ok());
+        listing.map(|listing| listing.paths()).unwrap_or_default()
     }
 
     fn unreadable(&self, error: &io::Error) -> Failure {

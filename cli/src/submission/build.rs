@@ -4,40 +4,53 @@ mod dependencies;
 mod inputs;
 mod marked_outputs;
 
-use std::mem;
+use std::{mem, path::PathBuf};
 
 use bytes::Bytes;
 use jiff::Timestamp;
 use proto::{
     limits::SPEC_BYTES,
-    v1::{Dependency, JobSpec, TaskArray},
+    v1::{JobSpec, TaskArray},
 };
 
+pub use self::dependencies::PendingDependency;
 use self::{dependencies::Dependencies, inputs::Inputs};
 use super::{
     archive,
     chunks::Chunks,
+    mistakes,
     options::Options,
+    overrides::{Overrides, ReplacedSweep, SweepOrigin},
     overwrites::{self, Overwrites},
     placeholders,
     project::Upload,
-    rows::{self, source::Source},
+    rows::{self, FormerColumns, source::Sources},
     sbatch,
     script::{self, Script},
+    task_files::{self, TaskFile},
 };
-use crate::failure::Failure;
+use crate::{
+    connection::context::{self, Context},
+    failure::Failure,
+};
 
 /// A job to submit, what it refers to, and the dependencies whose number the grid must tell first.
 #[derive(Debug)]
 pub struct PreparedJob {
-    /// The spec, complete but for its archives and for `after` on the caller's newest job.
+    /// The spec, complete but for its archives and for the jobs that it names by `last` or by name.
     pub spec: JobSpec,
     /// Data to upload before the job is submitted.
     pub chunks: Chunks,
     /// Directories and large files, which are not read yet.
     pub sources: Vec<archive::Source>,
-    /// Dependencies on the caller's newest job, whose number is not filled in yet.
-    pub after_last: Vec<Dependency>,
+    /// The small local files among the inputs, which are in `chunks`.
+    pub small_files: Vec<PathBuf>,
+    /// The local files of single tasks, which are not read yet.
+    pub task_files: Vec<TaskFile>,
+    /// Dependencies on jobs whose numbers are not filled in yet.
+    pub pending_after: Vec<PendingDependency>,
+    /// The description of the job's rows.
+    pub row_options: RowOptions,
     /// Rows and files that are reused from earlier jobs.
     pub former: Former,
     /// The Slurm options that are still to be resolved; see [`super::send::place`].
@@ -48,10 +61,31 @@ pub struct PreparedJob {
     pub notes: Vec<String>,
 }
 
+/// The description of a job's rows.
+#[derive(Debug)]
+pub struct RowOptions {
+    /// The table and the sweep.
+    pub sources: Sources,
+    /// The parameters that other options change.
+    pub overrides: Overrides,
+    /// The directory against which the local files of single tasks are resolved.
+    input_folder: PathBuf,
+}
+
+impl RowOptions {
+    fn request(&self) -> rows::Request<'_> {
+        rows::Request {
+            sources: &self.sources,
+            fixed: &self.overrides.fixed,
+            input_folder: Some(&self.input_folder),
+        }
+    }
+}
+
 /// Rows and files that the grid has already.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Former {
-    /// The job whose rows are reused.
+    /// The job whose rows are reused, until [`add_former_rows`] has added them.
     pub rows: Option<u64>,
     /// Earlier jobs, and the paths of files and directories that were uploaded with them.
     pub files: Vec<(u64, String)>,
@@ -60,10 +94,9 @@ pub struct Former {
 }
 
 impl Former {
-    /// The earlier jobs that something is reused from. A job may be listed more than once.
+    /// The earlier jobs that a file or the environment is reused from. A job may be listed more than once.
     pub fn job_ids(&self) -> Vec<u64> {
         let mut job_ids = Vec::new();
-        job_ids.extend(self.rows);
         job_ids.extend(self.environment);
         job_ids.extend(self.files.iter().map(|(job_id, _)| *job_id));
         job_ids
@@ -100,7 +133,7 @@ pub fn build(
 /// Builds a job, and checks everything that needs no grid. `options` override the script's directives. With a script,
 /// `command` holds its arguments.
 ///
-/// What only the grid knows stays beside the spec until the job is sent: the id of the job `last`, the files and rows
+/// What only the grid knows stays beside the spec until the job is sent: the ids of named jobs, the files and rows
 /// that are reused from earlier jobs, and the meaning of `#SBATCH` options such as `--partition`.
 pub fn assemble(
     mut options: Options,
@@ -108,18 +141,18 @@ pub fn assemble(
     command: Vec<String>,
     default_queue: Option<&str>,
 ) -> Result<PreparedJob, Failure> {
-    let mut notes = Vec::new();
+    let mut notes = Vec::from_iter(mistakes::job_file_without_flag(script.as_ref(), &command));
     let mut slurm_placement = None;
     if let Some(script) = &mut script {
         slurm_placement = merge_script(&mut options, script);
-        notes = mem::take(&mut script.notes);
+        notes.append(&mut script.notes);
     }
 
     // `--out-optional` and `--out-stream` may apply to outputs that the script has just added.
     marked_outputs::add(&mut options)?;
     marked_outputs::check(&options)?;
     check_command(&options, script.as_ref(), &command)?;
-    let row_source = row_source(&options, script.as_ref())?;
+    let row_sources = row_sources(&options, script.as_ref())?;
     let max_running = max_running(&options)?;
 
     let python_environment = options.environment()?;
@@ -164,8 +197,11 @@ pub fn assemble(
     notes.extend(Overwrites::of_array(&spec));
     notes.extend(spec.outputs.iter().filter_map(overwrites::doubled_name));
 
+    let mut overrides = mem::take(&mut options.overrides);
+    overrides.fix_columns_of_variables(&spec);
+
     let reused_from_earlier_jobs = Former {
-        rows: None,
+        rows: row_sources.former_job(),
         files: inputs.former_files,
         environment: options.requirements.as_ref().and_then(Upload::former),
     };
@@ -173,14 +209,21 @@ pub fn assemble(
         spec,
         chunks,
         sources: inputs.sources,
-        after_last: dependencies.on_last,
+        small_files: inputs.small_files,
+        task_files: Vec::new(),
+        pending_after: dependencies.pending,
+        row_options: RowOptions {
+            sources: row_sources,
+            overrides,
+            input_folder: options.input_folder.take().unwrap_or_default(),
+        },
         former: reused_from_earlier_jobs,
         placement: slurm_placement,
         first_rows: Vec::new(),
         notes,
     };
     // A sweep or a sheet makes the job an array, with one task for each row.
-    add_rows(&mut prepared, row_source.as_ref())?;
+    add_rows(&mut prepared)?;
 
     // The grid refuses any spec that is too large, but can't name the script as the cause.
     if let Some(script_name) = script_name
@@ -195,6 +238,11 @@ pub fn assemble(
 /// options that only the grid can resolve.
 fn merge_script(options: &mut Options, script: &mut Script) -> Option<sbatch::Placement> {
     let from_script = mem::take(&mut script.options);
+    if options.tasks.is_array() && options.overrides.replaced_sweep.is_none() {
+        let former_columns = FormerColumns::new();
+        options.overrides.replaced_sweep =
+            replaced_sweep(&from_script, SweepOrigin::Script, &former_columns);
+    }
     *options = mem::take(options).over(from_script);
 
     let project = options.ship.as_ref().and_then(Upload::local);
@@ -203,6 +251,17 @@ fn merge_script(options: &mut Options, script: &mut Script) -> Option<sbatch::Pl
 
     let (shape, placement) = script.slurm.take()?;
     Some(sbatch::complete(options, shape, placement))
+}
+
+/// The sweep or table of options whose array gives way to another.
+pub fn replaced_sweep(
+    below: &Options,
+    origin: SweepOrigin,
+    former_columns: &FormerColumns,
+) -> Option<ReplacedSweep> {
+    let sources = Sources::of(below.tasks.clone()).ok()?;
+    let columns = rows::columns(&sources, &[], former_columns)?;
+    (!columns.is_empty()).then_some(ReplacedSweep { columns, origin })
 }
 
 /// Fails unless the job has something to run: a script, a command, or an image's own command.
@@ -223,9 +282,9 @@ fn check_command(
         .hint("put it after `--`, e.g. `millgrid submit -- echo hello`, or name a script"))
 }
 
-/// The source of the rows, if the job has one task for each row.
-fn row_source(options: &Options, script: Option<&Script>) -> Result<Option<Source>, Failure> {
-    let source = Source::of(options.tasks.clone())?;
+/// The sources of the rows; empty unless the job has one task for each row.
+fn row_sources(options: &Options, script: Option<&Script>) -> Result<Sources, Failure> {
+    let sources = Sources::of(options.tasks.clone())?;
 
     let is_script_on_stdin = script.is_some_and(|script| script.name == "stdin");
     if is_script_on_stdin && options.tasks.reads_stdin() {
@@ -234,7 +293,7 @@ fn row_source(options: &Options, script: Option<&Script>) -> Result<Option<Sourc
                 .hint("name a file for one of them"),
         );
     }
-    Ok(source)
+    Ok(sources)
 }
 
 /// The most tasks that may run at once, from the `%N` of `--array` or from `--max-running`.
@@ -339,20 +398,78 @@ fn past_start_note(options: &Options) -> Option<String> {
     ))
 }
 
-/// Reads the rows into the job's chunks, and makes the job an array of them. Fails if a placeholder has no value.
-fn add_rows(prepared: &mut PreparedJob, source: Option<&Source>) -> Result<(), Failure> {
-    match source {
-        None => placeholders::check(&prepared.spec, &[])?,
-        // The rows of an earlier job are filled in later, from the grid.
-        Some(Source::Former(job_id)) => prepared.former.rows = Some(*job_id),
-        Some(source) => {
-            let table = rows::read(source, &prepared.spec, &mut prepared.chunks)?;
-            prepared.spec.array = Some(table.array);
-            prepared.first_rows = table.first;
-            prepared.notes.extend(table.notes);
-        }
+/// Reads the rows into the job's chunks, and makes the job an array of them. Fails if a placeholder has no value, or a
+/// task's local file is missing. The rows of an earlier job are left to [`add_former_rows`].
+fn add_rows(prepared: &mut PreparedJob) -> Result<(), Failure> {
+    let PreparedJob {
+        spec,
+        chunks,
+        row_options,
+        former,
+        ..
+    } = &mut *prepared;
+    if former.rows.is_some() {
+        return Ok(());
     }
+    let explain = |failure| row_options.overrides.explain(failure);
+
+    if row_options.sources.is_empty() {
+        placeholders::check(spec, &[]).map_err(explain)?;
+        prepared.task_files = task_files::of_indexes(spec, &row_options.input_folder)?;
+        add_notes_on_rows(prepared, &[]);
+        return Ok(());
+    }
+
+    let table = rows::read(row_options.request(), spec, chunks).map_err(explain)?;
+    add_table(prepared, table);
     Ok(())
+}
+
+/// Makes the job an array of an earlier job's rows, if it names one.
+pub async fn add_former_rows(prepared: &mut PreparedJob, context: &Context) -> Result<(), Failure> {
+    let Some(job_id) = prepared.former.rows.take() else {
+        return Ok(());
+    };
+
+    let grid = context.grid()?;
+    let former_spec = context::readable_spec(&grid, job_id).await?;
+    let former = rows::former::read(
+        job_id,
+        &former_spec,
+        prepared.row_options.request(),
+        &prepared.spec,
+        &mut prepared.chunks,
+        &grid,
+    )
+    .await?;
+
+    let may_need_files = task_files::possible_inputs(&prepared.spec).next().is_some();
+    if former.keeps_task_files && may_need_files {
+        prepared.spec.task_files = former_spec.task_files;
+    }
+    add_table(prepared, former.table);
+    Ok(())
+}
+
+fn add_table(prepared: &mut PreparedJob, table: rows::Table) {
+    prepared.spec.array = Some(table.array);
+    prepared.first_rows = table.first;
+    prepared.task_files = table.task_files;
+    prepared.notes.extend(table.notes);
+
+    let overrides = &prepared.row_options.overrides;
+    overrides.restore_placeholders(&mut prepared.spec, &table.columns);
+    add_notes_on_rows(prepared, &table.columns);
+}
+
+/// Adds the notes that depend on the names of the rows' values.
+fn add_notes_on_rows(prepared: &mut PreparedJob, columns: &[String]) {
+    let mut notes = prepared
+        .row_options
+        .overrides
+        .notes(&prepared.spec, columns);
+    notes.extend(mistakes::warnings(prepared, columns));
+    prepared.notes.extend(notes);
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use proto::{
     v1::{JobChange, JobSpec, PythonEnvironment},
 };
 
-use super::{build, options::Options, placeholders, project::Upload, script, send};
+use super::{build, options::Options, overrides, placeholders, project::Upload, script, send};
 use crate::{connection::context::Context, failure::Failure, grammar::pairs::Variable};
 
 /// The change that sets variables of the job `spec`.
@@ -23,6 +23,24 @@ pub fn variables(env: Vec<Variable>, spec: &JobSpec) -> Result<JobChange, Failur
         env: new.env,
         ..JobChange::default()
     })
+}
+
+/// The warnings for variables of the job `spec` that had a row's value, and lose it by this change.
+pub fn variable_warnings(change: &JobChange, spec: &JobSpec) -> Vec<String> {
+    let rows = spec.array.as_ref().and_then(|array| array.rows.as_ref());
+    let placeholders = rows.iter().flat_map(|rows| &rows.placeholders);
+    let columns: Vec<String> = placeholders
+        .map(|name| overrides::column_of(name).to_owned())
+        .collect();
+
+    let warning = |(name, new_value): (&String, &String)| {
+        let column = overrides::lost_column(spec.env.get(name)?, new_value, spec, &columns)?;
+        Some(format!(
+            "{}; to change the rows too, submit the job's export with `--set {column}=VALUE`",
+            overrides::differs_from_rows(name, column)
+        ))
+    };
+    change.env.iter().filter_map(warning).collect()
 }
 
 /// A directory that replaces the project of one or more jobs.

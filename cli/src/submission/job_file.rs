@@ -3,6 +3,7 @@
 //! A file becomes the options, scripts and commands that a command line would have, and those become jobs: there is one
 //! set of rules for both.
 
+mod columns;
 mod deserializer;
 mod document;
 pub mod export;
@@ -16,6 +17,7 @@ mod vars;
 mod tests;
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     rc::Rc,
 };
@@ -34,6 +36,8 @@ use super::{
     build::{self, PreparedJob},
     chunks::Chunks,
     options::Options,
+    overrides::SweepOrigin,
+    rows::{self, FormerColumns},
 };
 use crate::{failure::Failure, grammar::Malformed};
 
@@ -45,6 +49,8 @@ const MAX_BYTES: usize = 64 << 20;
 const MAX_JOBS: usize = proto::limits::JOBS_IN_A_SUBMIT;
 /// Bytes of all jobs of one submit, as a coordinator allows them.
 const MAX_SUBMIT_BYTES: usize = 16 << 20;
+/// The variables and columns that a message lists.
+const SHOWN_NAMES: usize = 20;
 
 /// Options that read a job file.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -58,7 +64,7 @@ pub struct JobFileArgs {
         value_name = "JOB.toml"
     )]
     pub file: Option<PathBuf>,
-    /// Set or override a variable of the job file; may be repeated
+    /// Set a variable of the job file, or fix a swept name or a column at one value; may be repeated
     #[arg(long, env = "MILLGRID_SUBMIT_SET", hide_env = true, value_parser = variable, value_name = "NAME=VALUE")]
     pub set: Vec<(String, String)>,
 }
@@ -86,47 +92,109 @@ pub struct Flow {
     pub schedule: Option<ScheduleTable>,
 }
 
-/// Reads a file, `-` being stdin. `above` are options of the command line, `queue` is the configuration's.
-pub fn read(
-    path: &Path,
-    set: &[(String, String)],
-    above: &Options,
-    queue: Option<&str>,
-) -> Result<Flow, Failure> {
-    let name = crate::local::text::name(path);
-    let text = crate::local::text::read_bounded(path, MAX_BYTES)
-        .map_err(|error| Failure::file("read the job file", path, &error))?;
-    if text.len() > MAX_BYTES {
-        return Err(Failure::usage("", format!("{name}: more than 64 MiB"))
-            .hint("split it into several files"));
+/// The text of a job file.
+pub struct Source {
+    name: String,
+    text: String,
+    /// The directory against which the file's paths are resolved.
+    folder: PathBuf,
+}
+
+/// The settings that don't come from the file.
+#[derive(Clone, Copy)]
+pub struct CommandLine<'a> {
+    /// The values of `--set`.
+    pub set: &'a [(String, String)],
+    /// The options, which override the file's.
+    pub options: &'a Options,
+    /// The configuration's queue.
+    pub default_queue: Option<&'a str>,
+}
+
+impl Source {
+    /// Reads a file; `-` is stdin.
+    pub fn read(path: &Path) -> Result<Self, Failure> {
+        let name = crate::local::text::name(path);
+        let text = crate::local::text::read_bounded(path, MAX_BYTES)
+            .map_err(|error| Failure::file("read the job file", path, &error))?;
+        if text.len() > MAX_BYTES {
+            return Err(Failure::usage("", format!("{name}: more than 64 MiB"))
+                .hint("split it into several files"));
+        }
+        let text = String::from_utf8(text).map_err(|_| {
+            Failure::usage("", format!("{name}: it is not UTF-8 text")).hint("save it as UTF-8")
+        })?;
+
+        let folder = path.parent().unwrap_or(Path::new("")).to_owned();
+        Ok(Self { name, text, folder })
     }
-    let text = String::from_utf8(text).map_err(|_| {
-        Failure::usage("", format!("{name}: it is not UTF-8 text")).hint("save it as UTF-8")
-    })?;
-    let folder = path.parent().unwrap_or(Path::new(""));
-    of_text(
+
+    /// The jobs that `rows_of` names. A mistake in the file is left to [`Self::flow`].
+    pub fn jobs_with_reused_rows(&self, set: &[(String, String)]) -> BTreeSet<u64> {
+        // Most files aren't parsed twice.
+        if !self.text.contains("rows_of") {
+            return BTreeSet::new();
+        }
+
+        let document = self.document();
+        let Ok(parsed) = parse(document) else {
+            return BTreeSet::new();
+        };
+        let mut vars =
+            variables(&Field::root(document, &parsed, &Vars::default())).unwrap_or_default();
+        for (name, value) in set {
+            vars.set(name, value.clone());
+        }
+
+        let mut job_ids = BTreeSet::new();
+        if let Some(jobs) = Field::root(document, &parsed, &vars).get("job")
+            && let Ok(jobs) = jobs.items()
+        {
+            job_ids.extend(jobs.filter_map(|job| {
+                let rows_of = job.get("array")?.get("rows_of")?;
+                rows_of.word().ok()?.parse::<u64>().ok()
+            }));
+        }
+        job_ids
+    }
+
+    /// Builds the file's jobs. `former_columns` are those of [`Self::jobs_with_reused_rows`].
+    pub fn flow(
+        &self,
+        command_line: CommandLine<'_>,
+        former_columns: &FormerColumns,
+    ) -> Result<Flow, Failure> {
+        of_text(self.document(), &self.folder, command_line, former_columns)
+    }
+
+    fn document(&self) -> Document<'_> {
         Document {
-            name: &name,
-            text: &text,
-        },
-        folder,
-        set,
-        above,
-        queue,
-    )
+            name: &self.name,
+            text: &self.text,
+        }
+    }
+}
+
+fn parse(document: Document<'_>) -> Result<Spanned<DeValue<'_>>, Failure> {
+    let mut parsed = Spanned::new(0..0, DeValue::Table(document.parse()?.into_inner()));
+    split_resources(parsed.get_mut());
+    Ok(parsed)
 }
 
 fn of_text(
     document: Document<'_>,
     folder: &Path,
-    set: &[(String, String)],
-    above: &Options,
-    queue: Option<&str>,
+    command_line: CommandLine<'_>,
+    former_columns: &FormerColumns,
 ) -> Result<Flow, Failure> {
-    let mut parsed = Spanned::new(0..0, DeValue::Table(document.parse()?.into_inner()));
-    split_resources(parsed.get_mut());
+    let CommandLine {
+        set,
+        options: above,
+        default_queue,
+    } = command_line;
+    let parsed = parse(document)?;
     let mut vars = variables(&Field::root(document, &parsed, &Vars::default()))?;
-    let declared: Vec<String> = vars.names().map(str::to_owned).collect();
+    let declared: BTreeSet<String> = vars.names().map(str::to_owned).collect();
     set.iter()
         .for_each(|(name, value)| vars.set(name, value.clone()));
     let (top, mut read) = tables(&Field::root(document, &parsed, &vars), folder, above)?;
@@ -136,6 +204,18 @@ fn of_text(
                 .hint("add a `[[job]]` table with a command: `command = [\"echo\", \"hello\"]`"),
         );
     }
+
+    let surroundings = columns::Surroundings {
+        command_line,
+        declared: &declared,
+        former_columns,
+        folder,
+    };
+    let mut known_columns = BTreeSet::new();
+    for job in &mut read {
+        known_columns.extend(columns::reconcile(job, &surroundings));
+    }
+
     let (order, edges) = flow::order(&mut read)?;
     let mut positions = vec![0; read.len()];
     order
@@ -146,15 +226,27 @@ fn of_text(
     let mut chunks = Chunks::default();
     let mut bytes = 0;
     let scheduled = above.scheduled || top.schedule.is_some();
-    for job in read {
+    for mut job in read {
         let above = Options {
             name: None,
             scheduled,
             ..above.clone()
         };
-        let built = build::assemble(above.over(job.options), job.script, job.command, queue);
+        if above.tasks.is_array() {
+            job.options.overrides.replaced_sweep =
+                build::replaced_sweep(&job.options, SweepOrigin::JobFile, former_columns);
+        }
+        if above.input.is_empty() && !job.options.input.is_empty() {
+            job.options.input_folder = Some(folder.to_owned());
+        }
+
+        let options = above.over(job.options);
+        let built = build::assemble(options, job.script, job.command, default_queue);
         let mut built = built.map_err(|failure| job::locate(&job.field, failure))?;
-        built.notes.extend(vars.hidden_columns(&built));
+        // The columns of a pipe are known only now.
+        if let Some(row) = built.first_rows.first().filter(|_| !set.is_empty()) {
+            known_columns.extend(rows::columns_of_row(row));
+        }
         bytes += built.spec.encoded_len();
         if bytes > MAX_SUBMIT_BYTES {
             let most = MAX_SUBMIT_BYTES >> 20;
@@ -174,14 +266,14 @@ fn of_text(
         jobs.push(Some(built));
     }
     for (name, _) in set {
-        if !vars.was_used(name) && !declared.contains(name) {
-            let known: Vec<String> = vars
-                .names()
-                .filter(|known| known != name)
+        if !vars.was_used(name) && !declared.contains(name) && !known_columns.contains(name) {
+            let known: Vec<String> = declared
+                .union(&known_columns)
+                .take(SHOWN_NAMES)
                 .map(|name| format!("`{name}`"))
                 .collect();
             let known = if known.is_empty() {
-                "it has no variables".to_owned()
+                "it has no variables and no columns".to_owned()
             } else {
                 format!("there are {}", known.join(", "))
             };

@@ -23,13 +23,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::{
-    form::{List, One, OneOrMore, Table, required_each},
+    form::{List, One, OneOrMore, Table},
     merge::Merge,
     scalars::*,
     spec::SpecValue,
     tables::*,
 };
-use super::{image, nodes, project::Upload};
+use super::{image, nodes, overrides::Overrides, project::Upload};
 use crate::{
     grammar::{
         array::{self, Array},
@@ -38,6 +38,7 @@ use crate::{
         pairs::{self, Variable},
         resources,
         retrying::{self, Backoff, MemoryGrowth, RetryOn},
+        reuse::{self, Reuse},
         selector::JobRef,
         staging::{self, StagedInput},
         sweep::{self, Axis},
@@ -170,10 +171,10 @@ job_options! {
         #[command(flatten)]
         #[serde(skip)]
         tasks: ArrayOptions,
-        /// Stage an input: s3://bucket/key, job:41/PATH, job:41/ for all its outputs, https://HOST/PATH#sha256=HEX or a local file or directory; may be repeated
+        /// Stage an input: s3://bucket/key, job:41/PATH, job:41/ for all its outputs, rows:41 for its table of parameters, https://HOST/PATH#sha256=HEX, or a local file or directory, which may be a {COLUMN}; may be repeated
         #[arg(long = "in", env = "MILLGRID_SUBMIT_IN", hide_env = true, value_parser = staging::input, value_name = "SRC[:DST]", help_heading = "Inputs and outputs")]
         #[serde(rename = "inputs", with = "Table::<FileSource>")]
-        #[schemars(description = "Maps a path in the task's directory to its source: `s3://bucket/key`, `job:41/PATH`, `https://HOST/PATH#sha256=HEX` or a local file or directory")]
+        #[schemars(description = "Maps a path in the task's directory to its source: `s3://bucket/key`, `job:41/PATH`, `rows:41`, `https://HOST/PATH#sha256=HEX` or a local file or directory")]
         input: Vec<StagedInput>,
         /// Keep matching files when the task succeeds: in the grid's place for results, or with =s3://bucket/prefix/ in your own; may be repeated
         #[arg(long, env = "MILLGRID_SUBMIT_OUT", hide_env = true, value_parser = staging::output, value_name = "GLOB[=PREFIX]", help_heading = "Inputs and outputs")]
@@ -225,9 +226,11 @@ job_options! {
         #[arg(long, env = "MILLGRID_SUBMIT_MAX_FAILURES", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..), help_heading = "Arrays and sweeps")]
         #[serde(with = "One::<Count>")]
         max_failures: Option<u32> => max_failures,
-        /// Skip a task and reuse the outputs of your earlier one with the same command, inputs and environment
-        #[arg(long, env = "MILLGRID_SUBMIT_REUSE", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Inputs and outputs")]
-        reuse: bool => reuse,
+        /// Skip a task and reuse the outputs of your earlier one with the same command, inputs and environment; with =row, match tasks by their rows, whatever their indexes
+        #[arg(long, env = "MILLGRID_SUBMIT_REUSE", hide_env = true, value_parser = reuse::FlagParser, value_name = "row", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = "Inputs and outputs")]
+        #[serde(with = "One::<ReuseMode>")]
+        #[schemars(description = "Skip a task and reuse the outputs of your earlier one with the same command, inputs and environment. `\"row\"` matches tasks by their rows, whatever their indexes")]
+        reuse: Option<Reuse>,
         /// Never start a task twice, even if its worker is lost
         #[arg(long, env = "MILLGRID_SUBMIT_AT_MOST_ONCE", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Retries")]
         at_most_once: bool => at_most_once,
@@ -308,6 +311,14 @@ job_options! {
         #[arg(skip)]
         #[serde(skip)]
         scheduled: bool,
+        /// The directory against which the local files of single tasks are resolved, if it isn't the current one
+        #[arg(skip)]
+        #[serde(skip)]
+        input_folder: Option<PathBuf>,
+        /// The parameters that these options change in a job file or a script
+        #[arg(skip)]
+        #[serde(skip)]
+        overrides: Overrides,
     }
 }
 
@@ -365,7 +376,7 @@ job_options! {
     /// The source of an array's tasks.
     #[derive(Debug, Clone, Default, clap::Args, Deserialize, Serialize, JsonSchema)]
     #[serde(default)]
-    #[schemars(extend("oneOf" = required_each(&["range", "lines", "csv", "jsonl", "sweep", "rows_of"])))]
+    #[schemars(extend("oneOf" = array_choices()))]
     pub struct ArrayOptions {
         /// Run a task for each {index} in A-B[:STEP],...[%N]; %N runs at most N at once
         #[arg(long, env = "MILLGRID_SUBMIT_ARRAY", hide_env = true, value_parser = array::parse, value_name = "RANGES", allow_hyphen_values = true, help_heading = "Arrays and sweeps")]
@@ -391,10 +402,10 @@ job_options! {
         #[arg(long, env = "MILLGRID_SUBMIT_EACH_JSONL", hide_env = true, value_name = "FILE", help_heading = "Arrays and sweeps")]
         #[serde(rename = "jsonl")]
         each_jsonl: Option<PathBuf>,
-        /// Run a task for each value of {NAME}: a,b,c, 0..9, 0..1:0.1 or a JSON list; if repeated, for each combination
+        /// Run a task for each value of {NAME}: a,b,c, 0..9, 0..1:0.1 or a JSON list; if repeated, for each combination, and with a table, for each of its rows
         #[arg(long, env = "MILLGRID_SUBMIT_SWEEP", hide_env = true, value_parser = sweep::axis, value_name = "NAME=VALUES", help_heading = "Arrays and sweeps")]
         #[serde(with = "Table::<SweepValues>")]
-        #[schemars(description = "Run a task for each combination of values; the first name varies slowest", extend("minProperties" = 1))]
+        #[schemars(description = "Run a task for each combination of values, and of rows if there is a table; the first name varies slowest", extend("minProperties" = 1))]
         sweep: Vec<Axis>,
         /// Pair the values of several --sweep options by position, instead of combining them
         #[arg(long, env = "MILLGRID_SUBMIT_ZIP", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Arrays and sweeps")]

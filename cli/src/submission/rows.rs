@@ -4,208 +4,133 @@
 
 mod crossed;
 mod csv;
+mod fixed;
+pub mod former;
 mod jsonl;
 mod lines;
+mod repeats;
 pub mod source;
+mod writer;
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     io::{BufRead, BufReader, Read},
     path::Path,
 };
 
 use client::row::Row;
 use proto::{
-    ranges::MAX_ARRAY_TASKS,
     template,
-    v1::{Blob, IndexRange, JobSpec, Rows, TaskArray},
+    v1::{JobSpec, TaskArray},
 };
 
-use self::source::Source;
+use self::{
+    source::{Source, Sources},
+    writer::Writer,
+};
 use super::{
     chunks::{CHUNK_BYTES, Chunks},
-    overwrites::Overwrites,
+    overrides::Fixed,
     placeholders,
+    task_files::TaskFile,
 };
 use crate::{
     failure::Failure,
     local::{sheet::Origin, text},
 };
 
-/// Chunks of one job: 1 GiB.
-const MAX_CHUNKS: usize = proto::limits::BLOBS_OF_A_JOB;
 /// The number of rows that are kept for the preview of `--plan`.
 const PREVIEW_ROWS: usize = 3;
+
+/// The columns of earlier jobs' rows, by job.
+pub type FormerColumns = BTreeMap<u64, Vec<String>>;
+
+/// The description of a job's rows.
+#[derive(Debug, Clone, Copy)]
+pub struct Request<'a> {
+    /// The table and the sweep.
+    pub sources: &'a Sources,
+    /// The columns that get one value in all rows.
+    pub fixed: &'a [Fixed],
+    /// The directory against which the local files of single tasks are resolved; `None` if the job has them already.
+    pub input_folder: Option<&'a Path>,
+}
 
 /// The result of reading a job's rows.
 #[derive(Debug, Default)]
 pub struct Table {
     /// The array, which refers to the chunks that hold the rows.
     pub array: TaskArray,
+    /// The names of the rows' values.
+    pub columns: Vec<String>,
     /// The first rows, as JSON.
     pub first: Vec<String>,
+    /// The local files that the rows name.
+    pub task_files: Vec<TaskFile>,
     /// Notes for the submitter.
     pub notes: Vec<String>,
 }
 
-/// Reads all rows. Each row must have a value for every placeholder of `spec` that is not built in.
-pub fn read(source: &Source, spec: &JobSpec, chunks: &mut Chunks) -> Result<Table, Failure> {
-    let option = source.option();
-    let mut writer = Writer::new(option, spec, chunks);
-    let ReadSummary { columns, mut notes } = match source {
-        Source::Lines(file) => lines::read(&mut Input::open(option, file)?, spec, &mut writer)?,
-        Source::Csv(file, form) => {
+/// Reads all rows, unless they are an earlier job's; see [`former`]. Each row must have a value for every placeholder of
+/// `spec` that is not built in.
+pub fn read(request: Request<'_>, spec: &JobSpec, chunks: &mut Chunks) -> Result<Table, Failure> {
+    let option = request.sources.option();
+    let mut writer = Writer::new(request, spec, chunks)?;
+
+    let notes = match &request.sources.table {
+        Some(Source::Lines(file)) => lines::read(&mut Input::open(option, file)?, &mut writer)?,
+        Some(Source::Csv(file, form)) => {
             let (origin, content) = open(option, file)?;
-            csv::read(origin, content, *form, spec, &mut writer)?
+            csv::read(origin, content, *form, &mut writer)?
         }
-        Source::Jsonl(file) => jsonl::read(&mut Input::open(option, file)?, spec, &mut writer)?,
-        Source::Sweep { axes, zip } => crossed::read(axes, *zip, spec, &mut writer)?,
-        Source::Former(_) => return Ok(Table::default()),
+        Some(Source::Jsonl(file)) => {
+            jsonl::read(&mut Input::open(option, file)?, &mut writer)?;
+            Vec::new()
+        }
+        // A sweep alone is combined with one row that has no values.
+        Some(Source::Former(_)) | None => {
+            writer.begin(Vec::new())?;
+            writer.add("{}", &String::new)?;
+            Vec::new()
+        }
     };
-    notes.extend(remark(spec, &columns));
-    notes.extend(writer.overwrites.warning());
-    // A table may have thousands of columns, and a job has room for few names.
-    let used: BTreeSet<&str> = placeholders::used(spec).collect();
-    let names = names_of(&columns)
-        .into_iter()
-        .filter(|name| used.contains(name.as_str()))
-        .collect();
-    Ok(Table {
-        notes,
-        ..writer.end(names)?
-    })
+    writer.end(notes)
 }
 
-/// The result of a row reader.
-#[derive(Default)]
-struct ReadSummary {
-    /// The names of the rows' values.
-    columns: Vec<String>,
-    /// Notes for the submitter.
-    notes: Vec<String>,
+/// The names that the rows will have, found without using them up. `None` for a pipe, or a table that can't be read.
+/// `wanted` are the columns by which a sheet's header is found.
+pub fn columns(sources: &Sources, wanted: &[&str], former: &FormerColumns) -> Option<Vec<String>> {
+    let option = sources.option();
+    let can_read_twice = |file: &Path| file != Path::new("-") && file.is_file();
+
+    let mut columns = match &sources.table {
+        None => Vec::new(),
+        Some(Source::Lines(_)) => vec![lines::COLUMN.to_owned()],
+        Some(Source::Former(job_id)) => former.get(job_id)?.clone(),
+        Some(Source::Csv(file, form)) if can_read_twice(file) => {
+            let (origin, content) = open(option, file).ok()?;
+            csv::columns(origin, content, *form, wanted)?
+        }
+        Some(Source::Jsonl(file)) if can_read_twice(file) => {
+            jsonl::columns(&mut Input::open(option, file).ok()?)?
+        }
+        Some(Source::Csv(..) | Source::Jsonl(_)) => return None,
+    };
+
+    columns.retain(|column| sources.swept_names().all(|name| name != column));
+    columns.extend(sources.swept_names().map(str::to_owned));
+    Some(columns)
 }
 
-/// Joins rows to chunks.
-struct Writer<'a> {
-    /// The option's name, for messages.
-    option: &'static str,
-    /// The sources of the job's inputs that depend on the row.
-    sources: Vec<&'a str>,
-    /// The placeholders that a column of the same name doesn't fill.
-    built_in: &'static [&'static str],
-    chunks: &'a mut Chunks,
-    chunk: Vec<u8>,
-    rows: u32,
-    total: u64,
-    blob: Blob,
-    rows_in_chunk: Vec<u32>,
-    first: Vec<String>,
-    overwrites: Overwrites,
+/// The names in a row, which is JSON.
+pub fn columns_of_row(row: &str) -> Vec<String> {
+    let row = Row::parse(row).unwrap_or_default();
+    row.columns().map(|(name, _)| name.to_owned()).collect()
 }
 
-impl<'a> Writer<'a> {
-    fn new(option: &'static str, spec: &'a JobSpec, chunks: &'a mut Chunks) -> Self {
-        let built_in = placeholders::built_in(spec);
-        let has_column = |source: &&str| {
-            template::placeholders(source)
-                .iter()
-                .any(|name| !built_in.contains(name))
-        };
-        let sources = spec
-            .inputs
-            .iter()
-            .map(|input| input.source.as_str())
-            .filter(has_column)
-            .collect();
-        let chunk = Vec::with_capacity(CHUNK_BYTES);
-        let blob = Blob::default();
-        let rows_in_chunk = Vec::new();
-        let first = Vec::new();
-        Self {
-            option,
-            sources,
-            built_in,
-            chunks,
-            chunk,
-            rows: 0,
-            total: 0,
-            blob,
-            rows_in_chunk,
-            first,
-            overwrites: Overwrites::new(spec),
-        }
-    }
-
-    /// Adds a row, which is JSON without a newline. `place` names it in a message.
-    fn add(&mut self, row: &str, place: impl FnOnce() -> String) -> Result<(), Failure> {
-        if row.len() >= CHUNK_BYTES {
-            return Err(too_long(self.option, &place()));
-        }
-        if !self.sources.is_empty()
-            && let Err(problem) = check_sources(&self.sources, self.built_in, row)
-        {
-            return Err(Failure::usage(self.option, format!("{}: {problem}", place()))
-                .hint("fill in the value, or submit such rows as a job of their own, without this input"));
-        }
-        if self.chunk.len() + row.len() + 1 > CHUNK_BYTES {
-            self.flush()?;
-        }
-        if self.first.len() < PREVIEW_ROWS {
-            self.first.push(row.to_owned());
-        }
-        self.chunk.extend_from_slice(row.as_bytes());
-        self.chunk.push(b'\n');
-        self.overwrites.add(self.total, row);
-        self.rows += 1;
-        self.total += 1;
-        if self.total > MAX_ARRAY_TASKS {
-            return Err(
-                Failure::usage(self.option, format!("more than {MAX_ARRAY_TASKS} rows"))
-                    .hint("split them into several jobs"),
-            );
-        }
-        Ok(())
-    }
-
-    fn flush(&mut self) -> Result<(), Failure> {
-        if self.rows_in_chunk.len() == MAX_CHUNKS {
-            return Err(Failure::usage(self.option, "the rows have more than 1 GiB")
-                .hint("split them into several jobs, or leave out what no task needs"));
-        }
-        self.blob.chunk_hashes.push(self.chunks.add(&self.chunk)?);
-        self.blob.size += self.chunk.len() as u64;
-        self.rows_in_chunk.push(std::mem::take(&mut self.rows));
-        self.chunk.clear();
-        Ok(())
-    }
-
-    fn end(mut self, placeholders: Vec<String>) -> Result<Table, Failure> {
-        if self.total == 0 {
-            return Err(
-                Failure::usage(self.option, "the array is empty: there is no row")
-                    .hint("give at least one"),
-            );
-        }
-        self.flush()?;
-        let rows = Rows {
-            blob: Some(self.blob),
-            rows_in_chunk: self.rows_in_chunk,
-            placeholders,
-        };
-        let ranges = vec![IndexRange {
-            first: 0,
-            last: self.total - 1,
-            step: 1,
-        }];
-        Ok(Table {
-            array: TaskArray {
-                ranges,
-                rows: Some(rows),
-            },
-            first: self.first,
-            notes: Vec::new(),
-        })
-    }
+/// `"NAME":JSON`, a part of a row.
+fn member(name: &str, json: &str) -> String {
+    format!("{}:{json}", serde_json::Value::from(name))
 }
 
 /// Refuses a row that leaves the source of an input empty, or cuts it down to a prefix with everything below it.

@@ -13,15 +13,18 @@ use proto::v1::{
 
 use super::{
     archive::Archives,
-    build::{Former, PreparedJob},
-    costs, placeholders, planning, upload,
+    build::{Former, PendingDependency, PreparedJob},
+    costs, placeholders, planning, task_files, upload,
 };
 use crate::{
     connection::context::{self, Context},
     failure::Failure,
-    grammar::selector::JobRef,
+    grammar::{selector::JobRef, staging},
     local::user_state,
 };
+
+/// The first version of the rules that knows `JobSpec.task_files`.
+const TASK_FILES_RULES: u32 = 10;
 
 /// Submits one job, after uploading what it refers to.
 pub async fn send(
@@ -175,7 +178,7 @@ fn given_or_random(request_id: Option<String>) -> Result<String, Failure> {
     }
 }
 
-/// Fills in the ID of the caller's newest job, what is reused from earlier jobs, and the hashes of archives. Returns the
+/// Fills in the IDs of named jobs, what is reused from earlier jobs, and the hashes of archives. Returns the
 /// packed archives, which are still to be uploaded.
 async fn complete(
     jobs: &mut [PreparedJob],
@@ -187,10 +190,10 @@ async fn complete(
     }
 
     // The grid is asked for each of these only once, however many jobs need it.
-    let mut last_job_id = None;
+    let mut job_ids = JobIds::default();
     let mut former_specs = BTreeMap::new();
     for prepared in jobs.iter_mut() {
-        add_dependencies_on_last(prepared, &mut last_job_id, grid).await?;
+        job_ids.fill_in(prepared, grid).await?;
 
         let former = mem::take(&mut prepared.former);
         get_former_specs(&former, &mut former_specs, grid).await?;
@@ -200,32 +203,88 @@ async fn complete(
     let specs_and_sources = jobs
         .iter_mut()
         .map(|prepared| (&mut prepared.spec, mem::take(&mut prepared.sources)));
-    Archives::pack(specs_and_sources, context)
+    let mut archives = Archives::pack(specs_and_sources, context)?;
+
+    for prepared in jobs {
+        add_task_files(prepared, &mut archives, grid, context).await?;
+    }
+    Ok(archives)
 }
 
-/// Moves the dependencies on the caller's newest job into the spec. `last_job_id` caches that job's ID.
-async fn add_dependencies_on_last(
+/// Packs the local files of single tasks, and names them in the job's spec.
+async fn add_task_files(
     prepared: &mut PreparedJob,
-    last_job_id: &mut Option<u64>,
+    archives: &mut Archives,
     grid: &client::Grid,
+    context: &Context,
 ) -> Result<(), Failure> {
-    if prepared.after_last.is_empty() {
+    let files = mem::take(&mut prepared.task_files);
+    if files.is_empty() {
         return Ok(());
     }
-
-    let job_id = match *last_job_id {
-        Some(known) => known,
-        None => context::job_id(grid, JobRef::Last).await?,
-    };
-    *last_job_id = Some(job_id);
-
-    for dependency in mem::take(&mut prepared.after_last) {
-        prepared.spec.after.push(Dependency {
-            job_id,
-            ..dependency
-        });
+    if prepared.spec.task_files.is_some() {
+        return Err(mixed_task_files());
     }
+
+    // The submit would be refused too, but only after the upload.
+    context::require_rules(grid, TASK_FILES_RULES, "a local file for each task").await?;
+
+    let sources = task_files::possible_inputs(&prepared.spec).map(|input| input.source.as_str());
+    let label = Vec::from_iter(sources).join(", ");
+    let packed = archives.pack_task_files(files, &label, &mut prepared.chunks, context)?;
+    prepared.spec.task_files = Some(packed);
     Ok(())
+}
+
+fn mixed_task_files() -> Failure {
+    Failure::usage(
+        "",
+        "the tasks' own files can come from one earlier job or from this machine, but not from several places",
+    )
+    .hint("name the local files in all of these inputs")
+}
+
+/// The IDs of the jobs that a submit names by `last` or by name.
+#[derive(Default)]
+struct JobIds(BTreeMap<JobRef, u64>);
+
+impl JobIds {
+    /// Moves the pending dependencies into the spec, and puts numbers into its inputs.
+    async fn fill_in(
+        &mut self,
+        prepared: &mut PreparedJob,
+        grid: &client::Grid,
+    ) -> Result<(), Failure> {
+        for PendingDependency { job, dependency } in mem::take(&mut prepared.pending_after) {
+            prepared.spec.after.push(Dependency {
+                job_id: self.get(job, grid).await?,
+                ..dependency
+            });
+        }
+
+        for input in &mut prepared.spec.inputs {
+            let word = staging::job_word(&input.source).filter(|_| input.jobs_back == 0);
+            let Some(word) = word.map(str::to_owned) else {
+                continue;
+            };
+
+            if let Ok(job @ (JobRef::Last | JobRef::Name(_))) = word.parse::<JobRef>() {
+                let job_id = self.get(job, grid).await?;
+                staging::set_job_number(&mut input.source, &word, job_id);
+            }
+        }
+        Ok(())
+    }
+
+    async fn get(&mut self, job: JobRef, grid: &client::Grid) -> Result<u64, Failure> {
+        if let Some(known) = self.0.get(&job) {
+            return Ok(*known);
+        }
+
+        let job_id = context::job_id(grid, job).await?;
+        self.0.insert(job, job_id);
+        Ok(job_id)
+    }
 }
 
 /// Adds the spec of each job that `former` names to `former_specs`, unless it is there already.
@@ -242,37 +301,19 @@ async fn get_former_specs(
     Ok(())
 }
 
-/// Copies references to the rows, environment and files of earlier jobs into `spec`. `former_specs` must have the spec of
+/// Copies references to the environment and files of earlier jobs into `spec`. `former_specs` must have the spec of
 /// every job that `former` names.
 fn reuse(
     spec: &mut JobSpec,
     former: &Former,
     former_specs: &BTreeMap<u64, JobSpec>,
 ) -> Result<(), Failure> {
-    if let Some(job_id) = former.rows {
-        reuse_rows(spec, job_id, &former_specs[&job_id])?;
-    }
     if let Some(job_id) = former.environment {
         reuse_environment(spec, job_id, &former_specs[&job_id])?;
     }
     for (job_id, path) in &former.files {
         reuse_file(spec, path, *job_id, &former_specs[job_id])?;
     }
-    Ok(())
-}
-
-/// Gives `spec` the array of an earlier job, whose rows must fill all of its placeholders.
-fn reuse_rows(spec: &mut JobSpec, job_id: u64, former_spec: &JobSpec) -> Result<(), Failure> {
-    let array = former_spec.array.as_ref();
-    let Some(rows) = array.and_then(|array| array.rows.as_ref()) else {
-        return Err(
-            Failure::usage("", format!("job {job_id} has no rows to reuse"))
-                .hint("name a file with the rows instead"),
-        );
-    };
-
-    placeholders::check(spec, &rows.placeholders)?;
-    spec.array = array.cloned();
     Ok(())
 }
 
@@ -292,7 +333,7 @@ fn reuse_environment(
     Ok(())
 }
 
-/// Gives `spec` the archive or the file that an earlier job has at this path.
+/// Gives `spec` the archive, the file or the tasks' own files that an earlier job has at this path.
 fn reuse_file(
     spec: &mut JobSpec,
     path: &str,
@@ -306,6 +347,18 @@ fn reuse_file(
 
     if let Some(file) = former_spec.files.iter().find(|one| one.path == path) {
         spec.files.push(file.clone());
+        return Ok(());
+    }
+
+    let input = task_files::possible_inputs(former_spec).find(|input| input.path == path);
+    if let Some(input) = input
+        && former_spec.task_files.is_some()
+    {
+        if spec.task_files.is_some() && spec.task_files != former_spec.task_files {
+            return Err(mixed_task_files());
+        }
+        spec.inputs.push(input.clone());
+        spec.task_files.clone_from(&former_spec.task_files);
         return Ok(());
     }
 

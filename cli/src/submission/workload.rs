@@ -2,8 +2,9 @@
 
 use super::{
     build::{self, Positionals},
-    job_file::{self, Flow},
+    job_file::{self, Flow, Source},
     options::Options,
+    rows::{self, FormerColumns},
     send,
 };
 use crate::{connection::context::Context, failure::Failure};
@@ -32,8 +33,9 @@ impl Workload {
 
     /// Builds the jobs, and prints their notes. Nothing is uploaded yet.
     pub async fn build(self, context: &Context) -> Result<Flow, Failure> {
-        let mut flow = self.read(context.config.queue.as_deref())?;
+        let mut flow = self.read(context).await?;
         for prepared in &mut flow.jobs {
+            build::add_former_rows(prepared, context).await?;
             send::place(prepared, context).await?;
         }
 
@@ -53,14 +55,29 @@ impl Workload {
     }
 
     /// The jobs of the job file, or else the one job of the command line.
-    fn read(self, default_queue: Option<&str>) -> Result<Flow, Failure> {
+    async fn read(self, context: &Context) -> Result<Flow, Failure> {
+        let default_queue = context.config.queue.as_deref();
         if let Some(file) = &self.given.file {
             if let Some(word) = self.script.first().or(self.command.first()) {
                 let message =
                     format!("a job file can't be combined with a command or script (`{word}`)");
                 return Err(Failure::usage("file", message).hint("use only one of them"));
             }
-            return job_file::read(file, &self.given.set, &self.options, default_queue);
+
+            let source = Source::read(file)?;
+            let former_jobs = source.jobs_with_reused_rows(&self.given.set);
+            let former_columns = if former_jobs.is_empty() {
+                FormerColumns::new()
+            } else {
+                rows::former::columns(former_jobs, &context.grid()?).await
+            };
+
+            let command_line = job_file::CommandLine {
+                set: &self.given.set,
+                options: &self.options,
+                default_queue,
+            };
+            return source.flow(command_line, &former_columns);
         }
 
         if !self.given.set.is_empty() {

@@ -48,6 +48,8 @@ pub struct Spec {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     sequential: bool,
     reuse: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    reuse_by_row: bool,
     retries: u32,
     retry_on: Vec<RetryRule>,
     min_backoff: Option<f64>,
@@ -303,6 +305,7 @@ impl From<&v1::JobSpec> for Spec {
             max_backoff: span(&retry.max_backoff),
             sequential: spec.sequential,
             reuse: spec.reuse,
+            reuse_by_row: spec.reuse_by_row,
             at_most_once: spec.at_most_once,
             checkpoint: spec.checkpoint.as_ref().map(|one| Checkpoint {
                 path: one.path.clone(),
@@ -397,7 +400,8 @@ impl Spec {
             );
         }
         if self.reuse {
-            line("reuse", vec!["on".to_owned()]);
+            let mode = if self.reuse_by_row { "by row" } else { "on" };
+            line("reuse", vec![mode.to_owned()]);
         }
         if self.retries > 0 {
             line("retries", vec![self.retries_in_words()]);

@@ -1,6 +1,7 @@
 //! The bytes of an archive, produced from the files as they are read, so that none is stored on this machine.
 //!
 //! A directory is an uncompressed tar without times or owners. The same names, modes and contents give the same bytes.
+//! A pack is the bytes of its parts, one after another.
 
 use std::{
     fs::File,
@@ -23,7 +24,9 @@ pub(super) struct Content<'a> {
     root: &'a Path,
     entries: slice::Iter<'a, Entry>,
     /// The rest of the current entry.
-    current: Box<dyn Read + Send>,
+    current: Box<dyn Read + Send + 'a>,
+    /// The remaining parts of a pack.
+    parts: slice::Iter<'a, Listing>,
     /// The part behind the last entry, or the one file.
     last: Option<Last>,
 }
@@ -35,20 +38,26 @@ enum Last {
 
 impl<'a> Content<'a> {
     pub fn of(listing: &'a Listing) -> Self {
-        let last = if listing.format == ArchiveFormat::Tar {
-            Last::EndOfTar
+        let last = if !listing.parts.is_empty() {
+            None
+        } else if listing.format == ArchiveFormat::Tar {
+            Some(Last::EndOfTar)
         } else {
-            Last::File { size: listing.size }
+            Some(Last::File { size: listing.size })
         };
         Self {
             root: &listing.root,
             entries: listing.entries.iter(),
             current: Box::new(io::empty()),
-            last: Some(last),
+            parts: listing.parts.iter(),
+            last,
         }
     }
 
-    fn next_piece(&mut self) -> io::Result<Option<Box<dyn Read + Send>>> {
+    fn next_piece(&mut self) -> io::Result<Option<Box<dyn Read + Send + 'a>>> {
+        if let Some(part) = self.parts.next() {
+            return Ok(Some(Box::new(Self::of(part))));
+        }
         let Some(entry) = self.entries.next() else {
             return Ok(match self.last.take() {
                 Some(Last::EndOfTar) => Some(Box::new(io::repeat(0).take(END_BYTES))),

@@ -22,6 +22,10 @@ use crate::{failure::Failure, local::files};
 
 const OWN_FILE: &str = ".millgridignore";
 const GIT_FILE: &str = ".gitignore";
+/// The record in a fetched directory of where its files came from.
+const FETCH_RECORD: &str = ".millgrid-fetch.json";
+/// The start of the table of tasks in a fetched directory.
+const TABLE_HEADER: &[u8] = b"directory,state";
 /// Projects often keep these out of git, but their environment depends on them.
 const ENVIRONMENT_FILES: [&str; 3] = ["uv.lock", "pixi.lock", ".python-version"];
 /// The suffixes of `.env.*` files that hold no secrets by convention.
@@ -52,6 +56,8 @@ pub(super) enum Verdict {
     Shipped,
     /// The file is shipped, with a warning that it may hold credentials.
     Sensitive,
+    /// The directory is shipped, with a warning that it holds the results of a fetch.
+    Fetched,
     Ignored,
     /// The file is left out because it looks like a secret, which the submitter is told.
     Secret,
@@ -151,6 +157,8 @@ impl Rules {
                 path.join("pyvenv.cfg").exists() || path.join("conda-meta").is_dir();
             return if is_environment || name == "__pycache__" {
                 Verdict::Ignored
+            } else if is_fetched(path) {
+                Verdict::Fetched
             } else {
                 Verdict::Shipped
             };
@@ -294,10 +302,11 @@ pub fn lines_to_ship(project: &Path, file: &Path) -> Option<Vec<(String, PathBuf
             Verdict::Ignored | Verdict::Secret
         ) {
             let below = path.strip_prefix(&directory).ok()?.to_str()?.to_owned();
-            let escaped = "\\*?[{ ".chars().fold(below, |text, special| {
-                text.replace(special, &format!("\\{special}"))
-            });
-            let line = format!("!/{escaped}{}", if kind.is_dir() { "/" } else { "" });
+            let line = format!(
+                "!/{}{}",
+                escaped(below),
+                if kind.is_dir() { "/" } else { "" }
+            );
             rules.levels[level]
                 .own
                 .extend(Pattern::parse(line.as_bytes()).ok()?);
@@ -305,6 +314,59 @@ pub fn lines_to_ship(project: &Path, file: &Path) -> Option<Vec<(String, PathBuf
         }
     }
     Some(lines)
+}
+
+/// How to leave a directory out of a project, as in "add the line `/out/` to `.millgridignore`". The directory is given by
+/// its path in the project, and need not exist. `None` if its content is left out already.
+pub fn line_to_leave_out(project: &Path, directory: &Path) -> Option<String> {
+    let root = project.canonicalize().ok()?;
+    let directory_type = root.metadata().ok()?.file_type();
+    let mut rules = Rules::above(&root).ok()?;
+    let mut path = root.clone();
+    // The nearest `.millgridignore` overrides the others.
+    let mut nearest = root.clone();
+
+    // A line such as `out/*` leaves out all that matters, so a task's directory is tested too.
+    let of_task = directory.join("0");
+    for name in &of_task {
+        if path != root.join(directory) && path.join(OWN_FILE).is_file() {
+            nearest.clone_from(&path);
+        }
+        rules.enter(&path).ok()?;
+        path.push(name);
+        if rules.verdict(&path, directory_type) == Verdict::Ignored {
+            return None;
+        }
+    }
+
+    let whole = root.join(directory);
+    let below = whole.strip_prefix(&nearest).ok()?.to_str()?.to_owned();
+    let file = nearest.strip_prefix(&root).ok()?.join(OWN_FILE);
+    Some(format!(
+        "add the line `/{}/` to `{}`",
+        escaped(below),
+        file.display()
+    ))
+}
+
+/// A path as a pattern that matches only itself.
+fn escaped(path: String) -> String {
+    "\\*?[{ ".chars().fold(path, |text, special| {
+        text.replace(special, &format!("\\{special}"))
+    })
+}
+
+/// Whether a fetch has written this directory.
+pub fn is_fetched(directory: &Path) -> bool {
+    if directory.join(FETCH_RECORD).is_file() {
+        return true;
+    }
+
+    // Releases that wrote no record left only a sweep's table.
+    let table = directory.join("tasks.csv");
+    table.is_file()
+        && files::read_bounded(Some(&table), TABLE_HEADER.len())
+            .is_ok_and(|start| start.starts_with(TABLE_HEADER))
 }
 
 fn is_private_key(path: &Path) -> bool {

@@ -13,7 +13,7 @@ use proto::{limits::ARCHIVE_ENTRIES, v1::ArchiveFormat};
 
 use super::{
     content,
-    ignored::{Rules, Verdict},
+    ignored::{Rules, Verdict, line_to_leave_out},
 };
 use crate::{failure::Failure, view};
 
@@ -21,19 +21,23 @@ use crate::{failure::Failure, view};
 const SHOWN_PATHS: usize = 5;
 
 /// The content of an archive.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Listing {
     /// The directory, or the one file.
     pub root: PathBuf,
     pub format: ArchiveFormat,
     /// A directory's entries: depth first, and siblings by name.
     pub entries: Vec<Entry>,
+    /// A pack's files and directories. A pack has no root and no entries.
+    pub parts: Vec<Listing>,
     /// The archive's size in bytes.
     pub size: u64,
     /// The files that were left out because they look like secrets.
     secrets: Vec<PathBuf>,
     /// The files that are sent although they may hold credentials.
     sensitive: Vec<PathBuf>,
+    /// The directories that are sent although a fetch has written them.
+    fetched: Vec<PathBuf>,
     /// Remarks on the ignore rules.
     rule_notes: Vec<String>,
 }
@@ -65,11 +69,8 @@ impl Listing {
         let mut listing = Self {
             root: root.clone(),
             format,
-            entries: Vec::new(),
             size: found.len(),
-            secrets: Vec::new(),
-            sensitive: Vec::new(),
-            rule_notes: Vec::new(),
+            ..Self::default()
         };
         if found.is_dir() {
             let mut rules = is_project.then(|| Rules::above(&root)).transpose()?;
@@ -80,6 +81,16 @@ impl Listing {
             listing.size = content::tar_size(&listing.entries).map_err(unreadable(&root))?;
         }
         Ok(listing)
+    }
+
+    /// Lists a pack of these parts, of which there must be at least one.
+    pub fn of_parts(parts: Vec<Self>) -> Self {
+        Self {
+            format: ArchiveFormat::File,
+            size: parts.iter().map(|part| part.size).sum(),
+            parts,
+            ..Self::default()
+        }
     }
 
     fn add_directory(
@@ -106,6 +117,7 @@ impl Listing {
             }) {
                 Verdict::Shipped => {}
                 Verdict::Sensitive => self.sensitive.push(path.clone()),
+                Verdict::Fetched => self.fetched.push(path.clone()),
                 Verdict::Ignored => continue,
                 Verdict::Secret => {
                     self.secrets.push(path);
@@ -146,9 +158,19 @@ impl Listing {
     pub fn files(&self) -> u64 {
         if self.format == ArchiveFormat::Tar {
             self.sizes().count() as u64
-        } else {
+        } else if self.parts.is_empty() {
             1
+        } else {
+            self.parts.iter().map(Self::files).sum()
         }
+    }
+
+    /// The local paths of the regular files.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        if self.format != ArchiveFormat::Tar {
+            return vec![self.root.clone()];
+        }
+        self.sizes().map(|(_, path)| self.root.join(path)).collect()
     }
 
     /// The end of a sentence that names the largest files of a directory; empty for a single file.
@@ -190,8 +212,18 @@ format!("files that may hold credentials are sent: {names}; list them in `.millg
         [secrets, sensitive, links, empty]
             .into_iter()
             .flatten()
+            .chain(self.fetched_note())
             .chain(self.rule_notes.iter().cloned())
             .collect()
+    }
+
+    /// The warning for fetched results, which change the project with every fetch.
+    fn fetched_note(&self) -> Option<String> {
+        let names = names(self.fetched.iter())?;
+        let line = line_to_leave_out(&self.root, self.fetched.first()?)?;
+        Some(format!(
+            "the results of an earlier fetch are shipped with it, which defeats `--reuse`: {names}; to leave them out, {line}"
+        ))
     }
 
     fn sizes(&self) -> impl Iterator<Item = (u64, &Path)> {

@@ -9,8 +9,17 @@ use crate::{grammar::selector::JobRef, submission::options::Options};
 pub struct Dependencies {
     /// Those on jobs that were named by their IDs.
     pub by_id: Vec<Dependency>,
-    /// Those on the caller's newest job, whose ID only the grid knows.
-    pub on_last: Vec<Dependency>,
+    /// Those on jobs whose IDs only the grid knows.
+    pub pending: Vec<PendingDependency>,
+}
+
+/// A dependency on the caller's newest job, or on a job that is given by its name.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PendingDependency {
+    /// The job to wait for.
+    pub job: JobRef,
+    /// The dependency, without the job's ID.
+    pub dependency: Dependency,
 }
 
 impl Dependencies {
@@ -52,7 +61,9 @@ impl Dependencies {
                 job_id,
                 ..dependency
             }),
-            JobRef::Last => self.on_last.push(dependency),
+            JobRef::Last | JobRef::Name(_) => {
+                self.pending.push(PendingDependency { job, dependency });
+            }
         }
     }
 }

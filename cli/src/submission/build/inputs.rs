@@ -31,6 +31,8 @@ pub struct Inputs {
     pub fetched: Vec<Input>,
     /// Small local files, which the coordinators keep with the job.
     pub files: Vec<LocalFile>,
+    /// The local paths of `files`.
+    pub small_files: Vec<PathBuf>,
     /// The project, directories and large files, which go to S3 as archives.
     pub sources: Vec<archive::Source>,
     /// Earlier jobs, and the paths of files and directories that were uploaded with them.
@@ -50,13 +52,14 @@ impl Inputs {
         }
 
         for staged in mem::take(&mut options.input) {
-            match staged {
+            match staged.per_task_if_template(Path::new("")) {
                 StagedInput::Fetched(input) => inputs.fetched.push(input),
                 StagedInput::Local { file, path } if is_archive(&file) => {
                     inputs.sources.push(archive_source(file, path)?);
                 }
                 StagedInput::Local { file, path } => {
                     inputs.files.push(local_file(&file, path, chunks)?);
+                    inputs.small_files.push(file);
                 }
                 StagedInput::Former { job, path } => inputs.former_files.push((job, path)),
             }

@@ -1,9 +1,10 @@
 use std::fs;
 
 use clap::{Args, FromArgMatches};
-use proto::v1::{Cause, DependencyCondition};
+use proto::v1::{Cause, Dependency, DependencyCondition};
 
 use super::*;
+use crate::grammar::selector::JobRef;
 
 fn try_build(arguments: &[&str]) -> Result<PreparedJob, Failure> {
     let (before, command) = match arguments.iter().position(|word| *word == "--") {
@@ -77,10 +78,13 @@ fn options_become_a_spec() {
     );
     let any = DependencyCondition::Any.into();
     assert_eq!(
-        built.after_last,
-        [Dependency {
-            condition: any,
-            ..Dependency::default()
+        built.pending_after,
+        [PendingDependency {
+            job: JobRef::Last,
+            dependency: Dependency {
+                condition: any,
+                ..Dependency::default()
+            }
         }]
     );
 }
@@ -155,8 +159,9 @@ fn needs_retries_and_limits_become_parts_of_the_spec() {
         ]
     );
     let last: Vec<_> = built
-        .after_last
+        .pending_after
         .iter()
+        .map(|pending| &pending.dependency)
         .map(|one| (one.condition(), one.exit_codes.clone()))
         .collect();
     assert_eq!(
@@ -285,4 +290,96 @@ fn a_large_local_file_becomes_an_archive() {
     );
     let failure = try_build(&["--in", "/dev/zero", "--", "x"]).unwrap_err();
     assert!(failure.to_string().contains("1 MiB"), "{failure}");
+}
+
+#[test]
+fn each_row_names_its_own_local_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let root = folder.path().to_str().unwrap();
+    for name in ["a", "0", "1"] {
+        fs::write(folder.path().join(name), name).unwrap();
+    }
+    let files_of = |tasks: [&str; 2], source: &str| {
+        let input = format!("{source}:x");
+        let built = try_build(&[tasks[0], tasks[1], "--in", &input, "--", "x"])?;
+        let names = built
+            .task_files
+            .iter()
+            .map(|file| file.name.replace(root, ""));
+        Ok::<_, Failure>(Vec::from_iter(names))
+    };
+
+    let mixed = format!("f={root}/a,s3://b/k,{root}/a");
+    assert_eq!(files_of(["--sweep", &mixed], "{f}").unwrap(), ["/a"]);
+    let by_index = format!("{root}/{{index}}");
+    assert_eq!(
+        files_of(["--array", "0-1"], &by_index).unwrap(),
+        ["/0", "/1"]
+    );
+
+    for (tasks, source, problem) in [
+        (["--array", "0-2"], by_index.as_str(), "no such file"),
+        (["--sweep", "f=gs://b/k"], "{f}", "can't download"),
+        (["--sweep", "f=a"], "{f}/{job}", "`{job}`"),
+    ] {
+        let failure = files_of(tasks, source).unwrap_err().to_string();
+        assert!(failure.contains(problem), "{failure}");
+    }
+}
+
+#[test]
+fn a_likely_mistake_gets_one_warning_and_a_deliberate_use_none() {
+    let sweep = ["--sweep", "n=1,2"];
+    let by_row = ["--reuse=row", "--sweep=n=1,2"];
+    let cases: [(&[&str], &[&str], Option<&str>); 13] = [
+        (&sweep, &["x"], Some("never uses `{n}`")),
+        (&sweep, &["x", "{row.n}"], None),
+        (&sweep, &["printenv", "MILLGRID_ENTRY"], None),
+        (
+            &["--array", "0-1"],
+            &["x", "in-{}"],
+            Some("write `{index}`"),
+        ),
+        (&sweep, &["x", "{n}", "{.}.png"], Some("GNU parallel")),
+        (&sweep, &["x", "{n}", "--config", "{}"], None),
+        (&sweep, &["sh", "-c", "x {n} ${#}"], None),
+        (&[], &["gzip", "{}"], Some("--each-line")),
+        (&[], &["find", "-exec", "rm", "{}", ";"], None),
+        (&[], &["job.toml"], Some("-f job.toml")),
+        (&by_row, &["x", "{n}"], None),
+        (&by_row, &["x", "{n}", "{index}"], Some("index has moved")),
+        (
+            &["--reuse=row", "--sweep=n=1,1"],
+            &["x", "{n}"],
+            Some("same row"),
+        ),
+    ];
+
+    for (options, command, expected) in cases {
+        let words = [options, &["--"], command].concat();
+        let notes = try_build(&words).unwrap().notes;
+        assert_eq!(
+            notes.len(),
+            usize::from(expected.is_some()),
+            "{words:?}: {notes:?}"
+        );
+        assert!(
+            notes.concat().contains(expected.unwrap_or_default()),
+            "{notes:?}"
+        );
+    }
+}
+
+#[test]
+fn a_shipped_program_may_read_its_row_from_the_environment() {
+    let project = tempfile::tempdir().unwrap();
+    let root = project.path().to_str().unwrap();
+    fs::write(
+        project.path().join("lib.py"),
+        "os.environ['MILLGRID_ENTRY']",
+    )
+    .unwrap();
+
+    let built = try_build(&["--ship", root, "--sweep", "n=1,2", "--", "x"]).unwrap();
+    assert_eq!(built.notes, [""; 0]);
 }

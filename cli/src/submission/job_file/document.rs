@@ -121,6 +121,24 @@ impl<'d> Field<'d> {
         }
     }
 
+    /// The same value, to be read with other variables.
+    pub fn with_vars<'v>(&self, vars: &'v Vars) -> Field<'v>
+    where
+        'd: 'v,
+    {
+        let inherited = self.inherited.iter().map(|field| field.with_vars(vars));
+        Field {
+            document: self.document,
+            name: self.name.clone(),
+            key: self.key,
+            key_span: self.key_span.clone(),
+            value: self.value,
+            vars,
+            inherited: inherited.collect(),
+            taken: self.taken,
+        }
+    }
+
     /// A failure that shows this value.
     pub fn wrong(&self, message: impl Display) -> Failure {
         self.locate(

@@ -2,12 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::v1::{DependencyCondition, Input, submit_jobs_request::Edge};
+use proto::{
+    inputs::JOB_SCHEME,
+    v1::{DependencyCondition, Input, submit_jobs_request::Edge},
+};
 
 use super::{document::Field, format::After, job::Job};
 use crate::{
     failure::Failure,
-    grammar::{numbers::AfterExit, selector::JobRef, staging::StagedInput, words},
+    grammar::{
+        numbers::AfterExit,
+        selector::JobRef,
+        staging::{self, StagedInput},
+        words,
+    },
     submission::{build::PreparedJob, options::Options},
 };
 
@@ -32,7 +40,7 @@ pub fn order(jobs: &mut [Job<'_>]) -> Result<(Vec<usize>, Vec<Edge>), Failure> {
     for (number, job) in jobs.iter_mut().enumerate() {
         let mut of_file = Vec::new();
         for after in std::mem::take(&mut job.after) {
-            match (ids.get(&after.job), after.job.parse()) {
+            match (ids.get(&after.job), JobRef::numbered(&after.job)) {
                 (Some(other), _) => of_file.push((*other, after)),
                 (None, Ok(known)) => wait_for(&mut job.options, known, &after),
                 (None, Err(_)) => {
@@ -51,9 +59,7 @@ pub fn order(jobs: &mut [Job<'_>]) -> Result<(Vec<usize>, Vec<Edge>), Failure> {
             let Some((id, other)) = producer(input, &ids, &job.field)? else {
                 continue;
             };
-            input
-                .source
-                .replace_range(.."job:".len() + id.len(), "job:0");
+            staging::set_job_number(&mut input.source, &id, 0);
             links.push((number, at, other));
             if !of_file.iter().any(|(known, _)| *known == other) {
                 of_file.push((
@@ -96,7 +102,9 @@ pub fn order(jobs: &mut [Job<'_>]) -> Result<(Vec<usize>, Vec<Edge>), Failure> {
 /// Refuses an input from a job that has no outputs. The jobs are in their order of submission.
 pub fn check_outputs(jobs: &[PreparedJob]) -> Result<(), Failure> {
     for (position, job) in jobs.iter().enumerate() {
-        for input in job.spec.inputs.iter().filter(|input| input.jobs_back > 0) {
+        let is_output_of_step =
+            |input: &&Input| input.jobs_back > 0 && input.source.starts_with(JOB_SCHEME);
+        for input in job.spec.inputs.iter().filter(is_output_of_step) {
             let other = &jobs[position - input.jobs_back as usize].spec;
             if other.outputs.is_empty() {
                 let message = format!(
@@ -111,26 +119,26 @@ pub fn check_outputs(jobs: &[PreparedJob]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The id and the index in the file of the job in a source `job:ID[.INDEX]/PATH`; `None` for any other source.
+/// The id and the index in the file of the job in a source `job:ID[.INDEX]/PATH` or `rows:ID`; `None` for any other source.
 fn producer(
     input: &Input,
     ids: &BTreeMap<String, usize>,
     job: &Field<'_>,
 ) -> Result<Option<(String, usize)>, Failure> {
-    let Some((task, _)) = input
-        .source
-        .strip_prefix("job:")
-        .and_then(|rest| rest.split_once('/'))
-    else {
+    if staging::job_word(&input.source).is_none() {
         return Ok(None);
-    };
+    }
+    let behind_scheme = input.source.split_once(':').map_or("", |(_, rest)| rest);
+    let task = behind_scheme.split('/').next().unwrap_or_default();
+
     // Both an id and a placeholder may contain dots.
     let fixed = task.split('{').next().unwrap_or(task);
     let indexed = fixed
         .rsplit_once('.')
-        .filter(|(_, index)| index.bytes().all(|byte| byte.is_ascii_digit()));
+        .filter(|(_, index)| index.bytes().all(|byte| byte.is_ascii_digit()))
+        .filter(|_| input.source.starts_with(JOB_SCHEME));
     let id = indexed.map_or(task, |(id, _)| id);
-    if matches!(id.parse(), Ok(JobRef::Id(_))) {
+    if matches!(JobRef::numbered(id), Ok(JobRef::Id(_))) {
         return Ok(None);
     }
     let found = ids.get_key_value(task).or(ids.get_key_value(id));

@@ -168,14 +168,22 @@ fn resolve_paths(options: &mut Options, folder: &Path) -> Result<(), Failure> {
             *file = folder.join(&file);
         }
     }
-    for input in &mut options.input {
-        if let StagedInput::Local { file, .. } = input {
-            *file = folder.join(&file);
-        }
-    }
+    options.input = resolve_inputs(std::mem::take(&mut options.input), folder);
     if let Some(text) = &mut options.image {
         *text =
             image::reference(text, folder).map_err(|problem| Failure::usage("image", problem))?;
     }
     Ok(())
+}
+
+/// Resolves the local files among the inputs against `folder`. Those of single tasks are resolved with their rows.
+pub fn resolve_inputs(inputs: Vec<StagedInput>, folder: &Path) -> Vec<StagedInput> {
+    let resolve = |input: StagedInput| match input.per_task_if_template(folder) {
+        StagedInput::Local { file, path } => StagedInput::Local {
+            file: folder.join(file),
+            path,
+        },
+        other => other,
+    };
+    inputs.into_iter().map(resolve).collect()
 }

@@ -1,3 +1,4 @@
+mod overrides;
 mod schema;
 
 use std::fs;
@@ -39,6 +40,11 @@ env     = { LEVEL = "9" }
 "#;
 
 fn read_text(text: &str, set: &[(&str, &str)]) -> Result<Flow, Failure> {
+    read_below(text, set, &Options::default())
+}
+
+/// Reads a file below these options of the command line.
+fn read_below(text: &str, set: &[(&str, &str)], options: &Options) -> Result<Flow, Failure> {
     let folder = tempfile::tempdir().unwrap();
     fs::write(
         folder.path().join("samples.csv"),
@@ -49,12 +55,17 @@ fn read_text(text: &str, set: &[(&str, &str)]) -> Result<Flow, Failure> {
         .iter()
         .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
         .collect();
+    let command_line = CommandLine {
+        set: &set,
+        options,
+        default_queue: None,
+    };
+    let former_columns = FormerColumns::from([(42, vec!["lr".to_owned(), "seed".to_owned()])]);
     of_text(
         Document { name: "f", text },
         folder.path(),
-        &set,
-        &Options::default(),
-        None,
+        command_line,
+        &former_columns,
     )
 }
 
@@ -110,6 +121,17 @@ fn an_input_from_another_job_of_the_file_waits_for_it() {
             "{source}"
         );
     }
+}
+
+#[test]
+fn the_rows_of_another_job_of_the_file_need_no_outputs() {
+    let text =
+        "[[job]]\nid = 'fit.2'\ncommand = ['x']\n[[job]]\ncommand = ['x']\ninputs.t = 'rows:fit.2'";
+    let flow = read_text(text, &[]).unwrap();
+
+    let input = &flow.jobs[1].spec.inputs[0];
+    assert_eq!((input.source.as_str(), input.jobs_back), ("rows:0", 1));
+    assert_eq!(flow.edges.len(), 1);
 }
 
 #[test]
@@ -176,14 +198,7 @@ fn options_of_the_command_line_stand_above_the_file() {
         ..Options::default()
     };
     let text = "name = 'm'\nqueue = 'cpu'\n[[job]]\nid = 'a'\ncommand = ['x']\n";
-    let flow = of_text(
-        Document { name: "f", text },
-        Path::new(""),
-        &[],
-        &above,
-        None,
-    )
-    .unwrap();
+    let flow = read_below(text, &[], &above).unwrap();
     let spec = &flow.jobs[0].spec;
     assert_eq!(
         (spec.queue.as_str(), spec.name.as_str(), spec.hold),
@@ -542,6 +557,7 @@ fn spec() -> impl Strategy<Value = JobSpec> {
                 rules,
             }),
             reuse: once,
+            reuse_by_row: once && hold,
             at_most_once: once,
             checkpoint: (!once).then(|| proto::v1::Checkpoint {
                 path: "a b/c".to_owned(),

@@ -3,12 +3,10 @@
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
+    rc::Rc,
 };
 
-use client::row::Row;
 use proto::{limits::SPEC_BYTES, template};
-
-use crate::submission::{build::PreparedJob, placeholders};
 
 /// Bytes that a job file may expand to, with its variables replaced, its scripts read, and its defaults counted once for
 /// each job.
@@ -17,16 +15,18 @@ const MAX_EXPANDED_BYTES: usize = 128 << 20;
 /// Names and their texts, which may name others.
 #[derive(Debug, Default)]
 pub struct Vars {
-    values: BTreeMap<String, String>,
+    values: Rc<BTreeMap<String, String>>,
+    /// The variables that aren't replaced.
+    hidden: BTreeSet<String>,
     /// The variables that were used, without variables in them: each is filled once, however often it is named.
     filled: RefCell<BTreeMap<String, String>>,
-    expanded_bytes: Cell<usize>,
+    expanded_bytes: Rc<Cell<usize>>,
 }
 
 impl Vars {
     /// Adds or replaces a variable.
     pub fn set(&mut self, name: &str, value: String) {
-        self.values.insert(name.to_owned(), value);
+        Rc::make_mut(&mut self.values).insert(name.to_owned(), value);
     }
 
     /// Whether any text has used the variable.
@@ -34,23 +34,19 @@ impl Vars {
         self.filled.borrow().contains_key(name)
     }
 
-    /// Warnings of a job's columns that have the name of a variable, which takes their place in `{NAME}`.
-    pub fn hidden_columns(&self, built: &PreparedJob) -> Vec<String> {
-        let row = built
-            .first_rows
-            .first()
-            .and_then(|row| Row::parse(row).ok())
-            .unwrap_or_default();
-        let is_reached = |name: &str| {
-            placeholders::used(&built.spec).any(|used| used.strip_prefix("row.") == Some(name))
-        };
-        let hidden = row
-            .columns()
-            .map(|(name, _)| name)
-            .filter(|name| self.was_used(name) && !is_reached(name));
-        hidden
-            .map(|name| format!("`{{{name}}}` is the variable; write `{{row.{name}}}` for the column of this name"))
-            .collect()
+    /// The same variables and budget, but with none used yet. Those in `hidden` stay placeholders.
+    pub fn unused_copy(&self, hidden: BTreeSet<String>) -> Self {
+        Self {
+            values: Rc::clone(&self.values),
+            hidden,
+            filled: RefCell::default(),
+            expanded_bytes: Rc::clone(&self.expanded_bytes),
+        }
+    }
+
+    /// Whether there is a variable with this name.
+    pub fn has(&self, name: &str) -> bool {
+        self.values.contains_key(name)
     }
 
     /// All names.
@@ -91,7 +87,8 @@ impl Vars {
         while let Some(visit) = visits.pop() {
             match visit {
                 Visit::Enter(name) => {
-                    let Some(value) = self.values.get(name).filter(|_| !self.was_used(name)) else {
+                    let is_due = !self.was_used(name) && !self.hidden.contains(name);
+                    let Some(value) = self.values.get(name).filter(|_| is_due) else {
                         continue;
                     };
                     if !entered.insert(name) {

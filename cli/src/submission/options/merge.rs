@@ -3,7 +3,10 @@
 use std::mem::take;
 
 use super::{ArrayOptions, Options};
-use crate::grammar::array::Array;
+use crate::{
+    grammar::{array::Array, reuse::Reuse},
+    submission::overrides::Overrides,
+};
 
 /// A value that falls back to another if it is unset.
 pub trait Merge {
@@ -26,6 +29,15 @@ impl<T> Merge for Vec<T> {
 impl Merge for bool {
     fn merge(self, below: Self) -> Self {
         self || below
+    }
+}
+
+impl Merge for Overrides {
+    fn merge(mut self, below: Self) -> Self {
+        self.fixed.extend(below.fixed);
+        self.replaced_variables.extend(below.replaced_variables);
+        self.replaced_sweep = self.replaced_sweep.or(below.replaced_sweep);
+        self
     }
 }
 
@@ -52,9 +64,13 @@ impl Options {
         if let Some(option) = self.environment_choices().first() {
             below.keep_environment(option);
         }
-        below
-            .env
-            .retain(|theirs| !self.env.iter().any(|mine| mine.name() == theirs.name()));
+        // Like any other flag, `--reuse` can be turned on from above, but not off.
+        self.reuse.take_if(|reuse| *reuse == Reuse::Off);
+
+        let replaced = below.env.extract_if(.., |theirs| {
+            self.env.iter().any(|mine| mine.name() == theirs.name())
+        });
+        self.overrides.replaced_variables.extend(replaced);
         self.env.splice(..0, take(&mut below.env));
         self.label.splice(..0, take(&mut below.label));
         self.secret.splice(..0, take(&mut below.secret));

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, env, time::Duration};
 use jiff::Timestamp;
 use proto::{
     archives::PROJECT_PATH,
-    v1::{JobSpec, Launch, PythonEnvironment, Resources},
+    v1::{Input, JobSpec, Launch, PythonEnvironment, Resources},
 };
 
 use super::{Options, ResourceOptions, RetryOptions};
@@ -17,6 +17,7 @@ use crate::{
         needs::DEFAULT_CPU_MILLI,
         pairs::Variable,
         retrying::{Backoff, RetryOn},
+        reuse::Reuse,
         staging::StagedInput,
     },
     submission::{
@@ -33,6 +34,8 @@ impl Options {
         Ok(JobSpec {
             env: variables(self.env.clone())?,
             image: image::of(self)?,
+            reuse: self.reuse.is_some_and(|reuse| reuse != Reuse::Off),
+            reuse_by_row: self.reuse == Some(Reuse::ByRow),
             resources: Some(self.resources.to_spec()),
             retry: Some(self.retry.clone().policy(self.resources.mem)?),
             constraints: needs::constraints(self.constraint.clone(), self.prefer.clone())?,
@@ -103,10 +106,14 @@ impl Options {
             input: spec
                 .inputs
                 .iter()
-                .cloned()
-                .map(StagedInput::Fetched)
+                .map(|input| exported_input(job, spec, input))
                 .chain(uploads)
                 .collect(),
+            reuse: match (spec.reuse, spec.reuse_by_row) {
+                (_, true) => Some(Reuse::ByRow),
+                (true, false) => Some(Reuse::ByIndex),
+                (false, false) => None,
+            },
             ship: spec.project().map(|_| Upload::Former(job)),
             uv,
             extra,
@@ -123,6 +130,21 @@ impl Options {
             ..Self::from_spec(spec)
         }
     }
+}
+
+/// An input of a submitted job. The local files of single tasks come with the job's rows, or else are named by its number.
+fn exported_input(job: u64, spec: &JobSpec, input: &Input) -> StagedInput {
+    let has_rows = spec
+        .array
+        .as_ref()
+        .is_some_and(|array| array.rows.is_some());
+    let is_task_file = spec.task_files.is_some() && proto::inputs::is_local(&input.source);
+
+    if is_task_file && !has_rows {
+        let path = input.path.clone();
+        return StagedInput::Former { job, path };
+    }
+    StagedInput::Fetched(input.clone())
 }
 
 /// The environment. Copied values are literal: their braces are not placeholders.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     ResourceOptions,
-    form::{EntryForm, Form, List, One, OneOrMore, Table},
+    form::{EntryForm, Form, List, One, OneOrMore, Table, required_each},
     scalars::*,
     spec::SpecValue,
 };
@@ -17,6 +17,7 @@ use crate::{
         numbers::MAX_EXIT_CODES,
         pairs::{self, Variable},
         retrying::{self, RetryOn},
+        reuse::Reuse,
         staging::{self, StagedInput},
         sweep::{self, Axis, Values},
         words::Word as _,
@@ -36,6 +37,47 @@ impl Form for ResourceOptions {
 
     fn write(value: &Resources) -> impl Serialize {
         Self::from_spec(value)
+    }
+}
+
+/// The schemas of which an `array` must match exactly one: a range, a table with or without a sweep, or a sweep alone.
+pub fn array_choices() -> Value {
+    let tables = ["lines", "csv", "jsonl", "rows_of"];
+
+    let mut choices = vec![
+        json!({ "required": ["range"] }),
+        json!({ "required": ["sweep"], "not": { "anyOf": required_each(&tables) } }),
+    ];
+    choices.extend(tables.map(|table| json!({ "required": [table] })));
+    Value::Array(choices)
+}
+
+/// `true`, `false` or `"row"`.
+#[derive(Deserialize, JsonSchema)]
+#[schemars(untagged)]
+pub enum ReuseMode {
+    Flag(bool),
+    Text(#[schemars(extend("const" = "row"))] String),
+}
+
+impl Form for ReuseMode {
+    type Value = Reuse;
+
+    fn parse(self) -> Result<Reuse, Malformed> {
+        match self {
+            Self::Flag(false) => Ok(Reuse::Off),
+            Self::Flag(true) => Ok(Reuse::ByIndex),
+            Self::Text(text) if text == "row" => Ok(Reuse::ByRow),
+            Self::Text(_) => Err(Malformed::new("expected true, false or \"row\"")),
+        }
+    }
+
+    fn write(reuse: &Reuse) -> impl Serialize {
+        match reuse {
+            Reuse::Off => json!(false),
+            Reuse::ByIndex => json!(true),
+            Reuse::ByRow => json!("row"),
+        }
     }
 }
 

@@ -3,42 +3,51 @@
 use std::io::Read;
 
 use csv::StringRecord;
-use proto::v1::JobSpec;
 
-use super::{ReadSummary, Writer};
+use super::Writer;
 use crate::{
     failure::Failure,
     local::sheet::{FormatOptions, Origin, Sheet},
-    submission::placeholders,
+    submission::overrides::column_of,
 };
 
+/// Adds the table's rows, and returns notes for the submitter.
 pub(super) fn read(
     origin: Origin,
     content: Box<dyn Read>,
     form: FormatOptions,
-    spec: &JobSpec,
     writer: &mut Writer<'_>,
-) -> Result<ReadSummary, Failure> {
-    let used = placeholders::used(spec).filter(|name| !placeholders::built_in(spec).contains(name));
-    let mut wanted: Vec<&str> = used
-        .map(|name| name.strip_prefix("row.").unwrap_or(name))
-        .collect();
+) -> Result<Vec<String>, Failure> {
+    let used = writer.placeholders_of_table().into_iter().map(column_of);
+    let mut wanted: Vec<&str> = used.chain(writer.fixed_names()).collect();
     wanted.sort_unstable();
     wanted.dedup();
+
     let mut sheet = Sheet::open(origin.clone(), content, form, &wanted)?;
-    let columns: Vec<String> = sheet.columns.iter().flatten().cloned().collect();
-    placeholders::check(spec, &super::names_of(&columns))?;
+    writer.begin(named_columns(&sheet))?;
+
     let mut record = StringRecord::new();
     let mut row = Vec::new();
     while let Some(line) = sheet.next(&mut record)? {
-        writer.add(object(&sheet.columns, &record, &mut row), || {
-            format!("{}:{line}", origin.name)
-        })?;
+        let place = || format!("{}:{line}", origin.name);
+        writer.add(object(&sheet.columns, &record, &mut row), &place)?;
     }
-    Ok(ReadSummary {
-        columns,
-        notes: sheet.into_notes(),
-    })
+    Ok(sheet.into_notes())
+}
+
+/// The names in the header; `None` if there is none.
+pub(super) fn columns(
+    origin: Origin,
+    content: Box<dyn Read>,
+    form: FormatOptions,
+    wanted: &[&str],
+) -> Option<Vec<String>> {
+    let sheet = Sheet::open(origin, content, form, wanted).ok()?;
+    Some(named_columns(&sheet))
+}
+
+fn named_columns(sheet: &Sheet) -> Vec<String> {
+    sheet.columns.iter().flatten().cloned().collect()
 }
 
 /// The record as a JSON object of texts, written into `buffer`. A field whose column has no name is left out.

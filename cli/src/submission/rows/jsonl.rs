@@ -1,28 +1,21 @@
 //! `--each-jsonl`: a JSON object a line; lines of blanks alone are passed over.
 
-use std::collections::BTreeSet;
-
-use proto::v1::JobSpec;
 use serde_json::Value;
 
-use super::{Input, ReadSummary, Writer, names_of};
+use super::{Input, Writer, columns_of_row};
 use crate::{
     failure::{Failure, excerpt},
-    submission::placeholders,
+    submission::overrides::column_of,
 };
 
 /// Bytes of consecutive blank lines in a file for `--each-jsonl`.
 const MAX_BLANK_BYTES: usize = 1 << 20;
 
-pub(super) fn read(
-    input: &mut Input,
-    spec: &JobSpec,
-    writer: &mut Writer<'_>,
-) -> Result<ReadSummary, Failure> {
-    let mut needed: BTreeSet<&str> = placeholders::used(spec).collect();
-    needed.retain(|name| !placeholders::built_in(spec).contains(name));
+pub(super) fn read(input: &mut Input, writer: &mut Writer<'_>) -> Result<(), Failure> {
+    let mut needed = writer.placeholders_of_table();
+    needed.retain(|name| writer.fixed_names().all(|fixed| fixed != column_of(name)));
     let mut buffer = Vec::new();
-    let mut first = None;
+    let mut has_begun = false;
     let mut blank_bytes = 0;
     while let Some(line) = input.next_line(&mut buffer)? {
         let length = line.len() + 1;
@@ -65,13 +58,9 @@ pub(super) fn read(
             return Err(at(format!(": {} instead of an object", kind(&row)))
                 .hint(r#"write an object a line, e.g. `{"lr": 0.1, "seed": 3}`"#));
         };
-        if first.is_none() {
-            let columns: Vec<String> = keys.keys().cloned().collect();
-            placeholders::check(spec, &names_of(&columns))?;
-            first = Some(ReadSummary {
-                columns,
-                notes: Vec::new(),
-            });
+        if !has_begun {
+            writer.begin(keys.keys().cloned().collect())?;
+            has_begun = true;
         }
         let has = |name: &str| {
             name.strip_prefix("row.")
@@ -85,9 +74,20 @@ pub(super) fn read(
             ))
             .hint("give it in each line; `null` stands for an empty string"));
         }
-        writer.add(line, || input.place())?;
+        writer.add(line, &|| input.place())?;
     }
-    Ok(first.unwrap_or_default())
+    Ok(())
+}
+
+/// The keys of the first object; `None` if there is none.
+pub(super) fn columns(input: &mut Input) -> Option<Vec<String>> {
+    let mut buffer = Vec::new();
+    loop {
+        let line = input.next_line(&mut buffer).ok()??.trim_ascii();
+        if !line.is_empty() {
+            return Some(columns_of_row(line));
+        }
+    }
 }
 
 fn kind(value: &Value) -> &'static str {

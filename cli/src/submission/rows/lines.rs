@@ -1,18 +1,16 @@
 //! `--each-line`: empty lines count, and so do blanks.
 
-use proto::v1::JobSpec;
 use serde_json::Value;
 
-use super::{Input, ReadSummary, Writer};
-use crate::{failure::Failure, submission::placeholders};
+use super::{Input, Writer};
+use crate::failure::Failure;
 
-pub(super) fn read(
-    input: &mut Input,
-    spec: &JobSpec,
-    writer: &mut Writer<'_>,
-) -> Result<ReadSummary, Failure> {
-    let columns = vec!["line".to_owned()];
-    placeholders::check(spec, &columns)?;
+/// The name of a line's one value.
+pub(super) const COLUMN: &str = "line";
+
+/// Adds the lines, and returns notes for the submitter.
+pub(super) fn read(input: &mut Input, writer: &mut Writer<'_>) -> Result<Vec<String>, Failure> {
+    writer.begin_lines()?;
     let mut buffer = Vec::new();
     let mut note = None;
     while let Some(line) = input.next_line(&mut buffer)? {
@@ -23,12 +21,7 @@ pub(super) fn read(
             _ => None,
         };
         note = note.or_else(|| doubt.map(|doubt| format!("{}: this line {doubt}", input.place())));
-        writer.add(&Value::String(line.to_owned()).to_string(), || {
-            input.place()
-        })?;
+        writer.add(&Value::from(line).to_string(), &|| input.place())?;
     }
-    Ok(ReadSummary {
-        columns,
-        notes: note.into_iter().collect(),
-    })
+    Ok(note.into_iter().collect())
 }

@@ -28,7 +28,7 @@ impl ArrayOptions {
     }
 }
 
-/// A source of rows, with one task for each row.
+/// A table of rows.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Source {
     /// `--each-line`.
@@ -37,20 +37,43 @@ pub enum Source {
     Csv(PathBuf, FormatOptions),
     /// `--each-jsonl`.
     Jsonl(PathBuf),
-    /// `--sweep`.
-    Sweep {
-        /// The parameters; the first varies slowest.
-        axes: Vec<Axis>,
-        /// Pairs instead of combinations.
-        zip: bool,
-    },
     /// The rows of an earlier job, which the grid already has.
     Former(u64),
 }
 
 impl Source {
-    /// The source that the options name, if any.
-    pub fn of(given: ArrayOptions) -> Result<Option<Self>, Failure> {
+    /// The option's name without its dashes.
+    pub fn option(&self) -> &'static str {
+        match self {
+            Self::Lines(_) => "each-line",
+            Self::Csv(..) => "each-csv",
+            Self::Jsonl(_) => "each-jsonl",
+            Self::Former(_) => "array",
+        }
+    }
+}
+
+/// The values of `--sweep`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Sweep {
+    /// The parameters; the first varies slowest.
+    pub axes: Vec<Axis>,
+    /// Pairs instead of combinations.
+    pub zip: bool,
+}
+
+/// The sources of a job's rows. With both, each row of the table is combined with each of the sweep.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Sources {
+    /// The table, if there is one.
+    pub table: Option<Source>,
+    /// The sweep, if there is one.
+    pub sweep: Option<Sweep>,
+}
+
+impl Sources {
+    /// The sources that the options name.
+    pub fn of(given: ArrayOptions) -> Result<Self, Failure> {
         let ArrayOptions {
             array,
             each_line,
@@ -84,39 +107,55 @@ impl Source {
                     .hint("give at least two, e.g. `--sweep a=1,2 --sweep b=3,4 --zip`"),
             );
         }
-        let sweep = (!sweep.is_empty()).then_some(Self::Sweep { axes: sweep, zip });
-        let files = [
-            each_line.map(Self::Lines),
-            each_csv.map(|file| Self::Csv(file, form)),
-            each_jsonl.map(Self::Jsonl),
+
+        let tables = [
+            each_line.map(Source::Lines),
+            each_csv.map(|file| Source::Csv(file, form)),
+            each_jsonl.map(Source::Jsonl),
+            rows_of.map(Source::Former),
         ];
-        let mut all: Vec<Self> = files
-            .into_iter()
-            .chain([sweep, rows_of.map(Self::Former)])
-            .flatten()
-            .collect();
-        let mut options: Vec<&str> = all.iter().map(Self::option).collect();
+        let mut tables: Vec<Source> = tables.into_iter().flatten().collect();
+
+        let mut exclusive: Vec<&str> = tables.iter().map(Source::option).collect();
         if array.is_some() {
-            options.insert(0, "array");
+            exclusive.insert(0, "array");
+            exclusive.extend((!sweep.is_empty()).then_some("sweep"));
         }
-        if let [one, other, ..] = options.as_slice() {
+        if let [one, other, ..] = exclusive.as_slice() {
             return Err(Failure::usage(
                 one,
                 format!("`--{one}` and `--{other}` can't be used together"),
             )
             .hint("use only one of them"));
         }
-        Ok(all.pop())
+
+        Ok(Self {
+            table: tables.pop(),
+            sweep: (!sweep.is_empty()).then_some(Sweep { axes: sweep, zip }),
+        })
     }
 
-    /// The option's name without its dashes.
-    pub fn option(&self) -> &'static str {
-        match self {
-            Self::Lines(_) => "each-line",
-            Self::Csv(..) => "each-csv",
-            Self::Jsonl(_) => "each-jsonl",
-            Self::Sweep { .. } => "sweep",
-            Self::Former(_) => "array",
+    /// Whether the job has no rows.
+    pub fn is_empty(&self) -> bool {
+        self.table.is_none() && self.sweep.is_none()
+    }
+
+    /// The job whose rows are the table.
+    pub fn former_job(&self) -> Option<u64> {
+        match self.table {
+            Some(Source::Former(job_id)) => Some(job_id),
+            _ => None,
         }
+    }
+
+    /// The names of the sweep.
+    pub fn swept_names(&self) -> impl Iterator<Item = &str> {
+        let axes = self.sweep.iter().flat_map(|sweep| &sweep.axes);
+        axes.map(|axis| axis.name.as_str())
+    }
+
+    /// The name of the option that a failure is about.
+    pub fn option(&self) -> &'static str {
+        self.table.as_ref().map_or("sweep", Source::option)
     }
 }

@@ -2,7 +2,66 @@ use std::fs;
 
 use bytes::Bytes;
 
-use super::*;
+use proto::v1::IndexRange;
+
+use super::{source::Sweep, *};
+use crate::{grammar::sweep, submission::overrides::FixedBy};
+
+fn read_all(
+    sources: &Sources,
+    fixed: &[Fixed],
+    spec: &JobSpec,
+    chunks: &mut Chunks,
+) -> Result<Table, Failure> {
+    let request = Request {
+        sources,
+        fixed,
+        input_folder: None,
+    };
+    super::read(request, spec, chunks)
+}
+
+/// Reads a table without a sweep.
+fn read(table: &Source, spec: &JobSpec, chunks: &mut Chunks) -> Result<Table, Failure> {
+    let sources = Sources {
+        table: Some(table.clone()),
+        sweep: None,
+    };
+    read_all(&sources, &[], spec, chunks)
+}
+
+/// The rows of a table, if there is one, and of a sweep, with the values of `--set`. They are separated by blanks.
+fn combined(table: Option<Source>, axes: &[&str], zip: bool, set: &[(&str, &str)]) -> String {
+    let axes: Vec<_> = axes.iter().map(|word| sweep::axis(word).unwrap()).collect();
+    let sources = Sources {
+        table,
+        sweep: (!axes.is_empty()).then_some(Sweep { axes, zip }),
+    };
+    let fixed = set.iter().map(|(name, value)| Fixed {
+        name: (*name).to_owned(),
+        value: (*value).to_owned(),
+        by: FixedBy::Set,
+    });
+
+    let mut chunks = Chunks::default();
+    read_all(
+        &sources,
+        &Vec::from_iter(fixed),
+        &JobSpec::default(),
+        &mut chunks,
+    )
+    .unwrap();
+
+    let content: Vec<Bytes> = chunks.read().unwrap().collect::<Result<_, _>>().unwrap();
+    let text = String::from_utf8(content.concat()).unwrap();
+    Vec::from_iter(text.lines()).join(" ")
+}
+
+fn file_with(content: &str) -> tempfile::TempPath {
+    let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+    fs::write(&path, content).unwrap();
+    path
+}
 
 fn csv(file: std::path::PathBuf) -> Source {
     Source::Csv(file, crate::local::sheet::FormatOptions::default())
@@ -233,25 +292,7 @@ fn objects_are_rows_as_they_stand() {
 
 #[test]
 fn the_first_name_of_a_sweep_varies_slowest() {
-    let swept = |words: &[&str], zip| {
-        let axes = words
-            .iter()
-            .map(|word| crate::grammar::sweep::axis(word).unwrap())
-            .collect();
-        let mut chunks = Chunks::default();
-        read(
-            &Source::Sweep { axes, zip },
-            &JobSpec::default(),
-            &mut chunks,
-        )
-        .unwrap();
-        let content: Vec<Bytes> = chunks.read().unwrap().collect::<Result<_, _>>().unwrap();
-        String::from_utf8(content.concat())
-            .unwrap()
-            .lines()
-            .collect::<Vec<_>>()
-            .join(" ")
-    };
+    let swept = |axes: &[&str], zip| combined(None, axes, zip, &[]);
     assert_eq!(
         swept(&["a=x,y", "b=0..2"], false),
         r#"{"a":"x","b":0} {"a":"x","b":1} {"a":"x","b":2} {"a":"y","b":0} {"a":"y","b":1} {"a":"y","b":2}"#
@@ -259,6 +300,56 @@ fn the_first_name_of_a_sweep_varies_slowest() {
     assert_eq!(
         swept(&["a=x,y", "b=0.5,1"], true),
         r#"{"a":"x","b":0.5} {"a":"y","b":1}"#
+    );
+}
+
+#[test]
+fn every_row_of_a_table_is_combined_with_a_sweep() {
+    let sheet = file_with("s\nA\nB\n");
+    assert_eq!(
+        combined(Some(csv(sheet.to_path_buf())), &["k=1,2"], false, &[]),
+        r#"{"s":"A","k":1} {"s":"A","k":2} {"s":"B","k":1} {"s":"B","k":2}"#
+    );
+
+    let lines = file_with("a\n");
+    let table = Source::Lines(lines.to_path_buf());
+    assert_eq!(
+        combined(Some(table), &["k=1,2", "m=3,4"], true, &[]),
+        r#"{"line":"a","k":1,"m":3} {"line":"a","k":2,"m":4}"#
+    );
+}
+
+#[test]
+fn a_sweep_replaces_the_column_of_its_name() {
+    let objects = file_with("{\"k\": 7, \"v\": 3.10}\n{\"k\": 8, \"v\": 3.10}\n");
+    let table = Source::Jsonl(objects.to_path_buf());
+    assert_eq!(
+        combined(Some(table), &["k=1,2"], false, &[]),
+        r#"{"v":3.10,"k":1} {"v":3.10,"k":2}"#
+    );
+}
+
+#[test]
+fn a_fixed_name_has_one_value_and_the_others_keep_theirs() {
+    assert_eq!(
+        combined(
+            None,
+            &["lr=0.1,0.01", "seed=0..1"],
+            false,
+            &[("lr", "0.50")]
+        ),
+        r#"{"lr":0.50,"seed":0} {"lr":0.50,"seed":1}"#
+    );
+    assert_eq!(
+        combined(None, &["a=1,2", "b=3,4"], true, &[("a", "x"), ("c", "y")]),
+        r#"{"a":"x","b":3} {"a":"x","b":4}"#
+    );
+
+    // The second row is a repetition, and stays. The third differed only in `lr`.
+    let sheet = file_with("s,lr\nA,1\nA,1\nA,2\nB,2\n");
+    assert_eq!(
+        combined(Some(csv(sheet.to_path_buf())), &[], false, &[("lr", "5")]),
+        r#"{"s":"A","lr":"5"} {"s":"A","lr":"5"} {"s":"B","lr":"5"}"#
     );
 }
 

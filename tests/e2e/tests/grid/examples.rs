@@ -61,13 +61,13 @@ const FILES: &str = r#"set -e
     for file in script.sh job.sh solve; do printf '#!/bin/sh\ntrue\n' > $file; chmod +x $file; done
     for file in urls.txt names.txt reads.fq inputs/a ca.pem ann.pem ann.key; do echo a > $file; done
     printf '[project]\nname = "a"\nversion = "1"\n' > pyproject.toml
-    printf 'lr,depth\n1,2\n' > params.csv; echo '{"lr": 1}' > params.jsonl
+    printf 'lr,depth\n1,2\n' > params.csv; echo '{"lr": 1}' > params.jsonl; printf 'file\nreads.fq\n' > samples.csv
     printf 'vars = { lr = "1" }\n[[job]]\ncommand = ["echo", "{lr}"]\n' > job.toml
     printf 'submit_seconds,tasks,cpus,memory_mib,seconds\n0,2,1,100,60\n' > jobs.csv
     echo '1 0 0 60 1 -1 -1 1 60 -1 1 1 1 1 1 1 -1 -1' > log.swf
     millgrid slurm install --accounts ~/bin; millgrid license set matlab --total 1; millgrid queue create gpu
     millgrid queue create night; millgrid queue create urgent
-    millgrid submit --wait --array 0-9 --out 'result.bam=s3://lab/out/{job}/' -- sh -c 'echo a | tee result.bam'"#;
+    millgrid submit --wait --name fit --array 0-9 --out 'result.bam=s3://lab/out/{job}/' -- sh -c 'echo a | tee result.bam'"#;
 
 #[test]
 fn every_example_of_every_help_runs() {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use e2e::{CommandLine, Grid, text};
+use e2e::{CommandLine, Grid, Test, text, until};
 
 use crate::arrays::printed;
 
@@ -174,4 +174,61 @@ fn a_job_file_keeps_its_digits_and_describes_its_table() {
         .map(|id| printed(&grid, id.parse().unwrap()))
         .collect();
     assert_eq!(printed, [vec!["3.9", "3.10"], vec!["x 0,5"]]);
+}
+
+/// The shared grid, once it follows rules version 10.
+fn grid_with_task_inputs() -> Test {
+    let grid = Grid::shared();
+    until("the rules are at 10", crate::SHORT_TIMEOUT, || {
+        grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(10)
+    });
+    grid
+}
+
+#[test]
+fn a_sheet_of_local_files_grows_changes_one_value_and_is_merged() {
+    let grid = grid_with_task_inputs();
+    // The large file has several parts, and doesn't begin its pack.
+    let files = r#"set -e; mkdir -p grow/project grow/d; cd grow
+        echo one > a; head -c 9000000 /dev/urandom > large; touch empty; echo two > d/x
+        echo 'echo $1 $(find . -path "./in*" -type f -exec cat {} + | cksum) > r' > project/fit.sh
+        printf 's,file\n=A,a\nL,large\nE,empty\nD,d\n' > s.csv"#;
+    grid.shell(files).ok();
+    let shell = |script: &str| grid.shell(&format!("set -e; cd grow; {script}")).ok();
+    let submit = |values: &str| {
+        let job = "--name grow --ship project --each-csv s.csv --in '{file}:in' --out r";
+        shell(&format!(
+            "millgrid submit --wait -o json --reuse=row {job} --sweep k={values} -- sh fit.sh {{k}}"
+        ))
+        .json()
+    };
+
+    // A second value moves all rows but the first.
+    let first = submit("1");
+    let second = submit("1,2");
+    assert_eq!(second["reused"]["tasks"], 4);
+    let moved = shell(&format!("millgrid show {}.2", second["id"])).stdout;
+    let origin = format!("reused the outputs of task {}.1", first["id"]);
+    assert!(moved.contains(&origin), "{moved}");
+
+    // The export needs no local file.
+    let sums = shell("for file in a large empty d/x; do echo 7 $(cksum < $file); done").stdout;
+    let again = "millgrid job export grow > again.toml; mkdir away; mv a large empty d away
+        millgrid submit -f again.toml --set k=7 --fetch out > id; mv away/* .; cat out/*/r";
+    assert_eq!(shell(again).stdout, sums);
+
+    let table = "directory,state,row.s,row.file,row.k\n0,succeeded,'=A,a,7\n1,succeeded,L,large,7\n\
+                 2,succeeded,E,empty,7\n3,succeeded,D,d,7\n";
+    assert_eq!(shell("cat out/tasks.csv").stdout, table);
+    let merge = "millgrid run --in rows:grow:t.csv -- cat t.csv";
+    assert_eq!(shell(merge).stdout, table);
+
+    shell("echo >> project/fit.sh; touch project/notes");
+    submit("7");
+    let explained = shell("millgrid explain grow").stdout;
+    let words = Vec::from_iter(explained.split_whitespace()).join(" ");
+    assert!(
+        words.contains("its shipped files (`fit.sh`, new `notes`)"),
+        "{explained}"
+    );
 }
