@@ -26,6 +26,7 @@ pub mod folders;
 pub mod gang;
 pub mod grant;
 pub mod image;
+pub mod inputs;
 pub mod inside;
 pub mod labels;
 pub mod legacy;

@@ -103,6 +103,9 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
             image: args.image.clone().unwrap_or_default(),
             ..change::variables(args.env.clone(), &spec)?
         };
+        for warning in change::variable_warnings(&change, &spec) {
+            context.note(&warning);
+        }
         if let Some(project) = &mut project {
             project.add_to(&mut change, &spec, &grid, context).await?;
         }

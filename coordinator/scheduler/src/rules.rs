@@ -146,6 +146,9 @@ pub enum Feature {
     BoundedOverruns,
     /// A job may ask for the exit code of its main process, even if it was stopped or lost a child for lack of memory.
     OwnExitCodes,
+    /// Inputs may be a job's table of rows or a task's own local files, and the label `task_inputs` of a session follows
+    /// the release of its agent. A reused task names the index whose outputs it took.
+    TaskInputs,
 }
 
 impl Feature {
@@ -199,6 +202,7 @@ impl Feature {
             | Self::FairRetention
             | Self::SharedLimitReservations
             | Self::BoundedOverruns
+            | Self::TaskInputs
             | Self::OwnExitCodes => 10,
         }
     }
@@ -271,7 +275,10 @@ impl Transition<'_> {
             self.state.migrate_reservations();
         }
         if raise.version == Feature::ResultsLabel.since() {
-            self.state.expect_upgraded_workers();
+            self.state.expect_upgraded_workers(proto::results::LABEL);
+        }
+        if raise.version == Feature::TaskInputs.since() {
+            self.state.expect_upgraded_workers(proto::inputs::LABEL);
         }
         if raise.version == Feature::Budgets.since() {
             self.meter();

@@ -206,6 +206,9 @@ pub(crate) fn job_with_spec(
         spec.archives
             .iter_mut()
             .for_each(|archive| archive.hash.clear());
+        spec.task_files
+            .iter_mut()
+            .for_each(|task_files| *task_files = v1::TaskFiles::default());
         spec.image.iter_mut().for_each(|image| image.secret.clear());
     }
     job.parent = job.spec.as_mut().and_then(|spec| spec.parent.take());

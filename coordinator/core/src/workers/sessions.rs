@@ -117,6 +117,7 @@ impl Liveness {
 
         let mut has_archives = None;
         let mut has_results = None;
+        let mut has_task_inputs = None;
         if let Some(Attached { build, .. }) = &self.attached {
             has_archives = state
                 .has(Feature::ArchivesLabel)
@@ -124,12 +125,13 @@ impl Liveness {
             has_results = state
                 .has(Feature::ResultsLabel)
                 .then_some(build.has_results);
+            has_task_inputs = state
+                .has(Feature::TaskInputs)
+                .then_some(build.has_task_inputs);
         }
 
-        if let Some(note) = self
-            .notes
-            .news(view, [has_archives, has_results], context.now_ms())
-        {
+        let features = [has_archives, has_results, has_task_inputs];
+        if let Some(note) = self.notes.news(view, features, context.now_ms()) {
             context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
         }
     }
@@ -175,6 +177,8 @@ pub(crate) struct Build {
     has_archives: bool,
     /// Whether the program supports the grid's place for results, revisions and forwarded ports.
     pub has_results: bool,
+    /// Whether the program stages tables of rows and the local files of single tasks.
+    has_task_inputs: bool,
 }
 
 impl Build {
@@ -187,6 +191,7 @@ impl Build {
             commit: open.commit.chars().take(Self::MAX_CHARS).collect(),
             has_archives: open.labels.contains_key(proto::archives::LABEL),
             has_results: open.labels.contains_key(proto::results::LABEL),
+            has_task_inputs: open.labels.contains_key(proto::inputs::LABEL),
         }
     }
 }

@@ -262,7 +262,9 @@ impl State {
                     .as_ref()
                     .filter(|outputs| outputs.attempt == fact.attempt);
                 if let Some(earlier @ 1..) = outputs.map(|outputs| outputs.manifest.reused_job_id) {
-                    task.detail = format!("reused the outputs of task {earlier}.{}", task.index);
+                    let index = outputs.and_then(|outputs| outputs.manifest.reused_index);
+                    let index = index.unwrap_or(task.index);
+                    task.detail = format!("reused the outputs of task {earlier}.{index}");
                 } else if let Some(why) = outputs
                     .map(|outputs| &outputs.manifest.not_reused)
                     .filter(|why| !why.is_empty())
