@@ -208,6 +208,9 @@ pub(crate) fn job_with_spec(
             archive.git_commit.clear();
             archive.git_dirty = false;
         }
+        spec.task_files
+            .iter_mut()
+            .for_each(|task_files| *task_files = v1::TaskFiles::default());
         spec.image.iter_mut().for_each(|image| image.secret.clear());
     }
     job.parent = job.spec.as_mut().and_then(|spec| spec.parent.take());
