@@ -299,6 +299,15 @@ pub fn select(
     Ok(runs.iter().map(ordinals).collect())
 }
 
+/// An ordinal that a selection names twice, which one from [`select`] never does. No range may be empty.
+pub fn repeated_ordinal(selection: &[OrdinalRange]) -> Option<u64> {
+    let rows = selection
+        .iter()
+        .map(|range| Progression::new(range.first.into(), range.end() - 1, range.stride().into()));
+
+    first_repeated(&mut Effort::unbounded(), rows.collect()).unwrap_or_default()
+}
+
 /// The same selection without steps, for older rules; `None` if too many tasks would have to be listed one by one.
 pub fn without_steps(selection: &[OrdinalRange]) -> Option<Vec<OrdinalRange>> {
     let stepped = selection.iter().filter(|range| range.stride() > 1);

@@ -37,6 +37,14 @@ impl NewField {
 
     /// A field of a retry that older releases don't know.
     pub fn of_retry(retry: &RetryJobRequest) -> Option<Self> {
+        let lists = [
+            ("states", retry.states.len()),
+            ("wait_again_for", retry.wait_again_for.len()),
+        ];
+        if let Some((name, _)) = lists.into_iter().find(|(_, length)| *length > 0) {
+            return Some(Self { name, rules: 10 });
+        }
+
         let name = retry
             .change
             .as_ref()

@@ -42,11 +42,11 @@ fn a_plan_on_an_empty_grid_proposes_nothing() {
 #[test]
 fn an_edge_stays_met_though_its_job_was_skipped_for_another_one() {
     let submit = |after| Operation::Submit(operation::Submit::plain(after));
-    let retry = |job| Operation::Retry {
-        job,
-        failed_only: false,
-        range: None,
-        cpu: 0,
+    let retry = |job| {
+        Operation::Retry(operation::Retry {
+            job,
+            ..operation::Retry::default()
+        })
     };
     let end = |kind| Operation::Report {
         session: 0,

@@ -1,156 +1,70 @@
-//! Retries of tasks that have ended. Attempt numbers continue, retry budgets are reset, and dependent jobs are not
-//! touched.
+//! Retries of tasks that have ended. Attempt numbers continue, and retry budgets are reset. Dependent jobs are not
+//! touched: a client retries each of them, and may have it wait for its dependencies again.
 
-use proto::{ErrorReason, internal::RetryTasks, v1::Cause};
+mod admission;
+mod legacy;
+mod waiting;
+
+use proto::{
+    internal::RetryTasks,
+    v1::{Cause, TaskState},
+};
 
 use super::{
     Transition,
-    cancel::{admit_selection, given_back, selected},
-    dependencies::state_word,
+    cancel::{given_back, selected},
 };
 use crate::{
-    Feature, Outcome, Rejection, State,
-    job::{DependencyState, EndedAttempt, Failures, Job, Span, TaskPhase},
-    limits,
-    retention::owners::Holdings,
+    Feature, Outcome,
+    job::{EndedAttempt, Failures, Job, Span, TaskPhase},
 };
 
-impl State {
-    pub(crate) fn admit_retry(&self, retry: &RetryTasks) -> Result<(), Rejection> {
-        let id = retry.job_id;
-        let job = self.job_to_retry(id)?;
-        admit_selection(job, &retry.tasks)?;
-        job.admit_all_nodes(&retry.tasks, "retry")?;
-        self.admit_revision(job, retry)?;
+/// The phases in which a task has ended, with their names in the API.
+const FINAL_STATES: [(TaskPhase, TaskState); 4] = [
+    (TaskPhase::Succeeded, TaskState::Succeeded),
+    (TaskPhase::Failed, TaskState::Failed),
+    (TaskPhase::Cancelled, TaskState::Cancelled),
+    (TaskPhase::Skipped, TaskState::Skipped),
+];
 
-        let spans = selected(job, &retry.tasks);
-        if is_publishing_any(job, &spans) {
-            let message = format!(
-                "outputs of job {id} are being published: those tasks can't be retried now"
-            );
-            let hint = "retry when it has ended, or name other tasks";
-            return Err(Rejection::conflict(ErrorReason::Publishing, message).hint(hint));
-        }
-
-        let count = count_tasks(job, &spans, retried_phases(job, retry));
-        if count == 0 {
-            let kind = if retry.failed_only { "failed" } else { "ended" };
-            let message = format!("job {id} has no matching task that has {kind}");
-            return Err(Rejection::conflict(ErrorReason::NothingToRetry, message));
-        }
-
-        self.admit_queue_of_retry(id, job, count)?;
-
-        if job.settings.at_most_once && may_have_started(job, &spans, asked_phases(job, retry)) {
-            let message =
-                format!("job {id} may run at most once, and these tasks may have started");
-            let hint = "submit it as a new job";
-            return Err(Rejection::conflict(ErrorReason::AtMostOnce, message).hint(hint));
-        }
-
-        self.admit_holdings_of_retry(job, count)?;
-        self.admit_dependencies_of_retry(id, job)
-    }
-
-    /// The job with this id, which can be retried only while it is in the state.
-    fn job_to_retry(&self, id: u64) -> Result<&Job, Rejection> {
-        if let Some(job) = self.jobs.get(id) {
-            return Ok(job);
-        }
-        if self.jobs.gone(id).is_none() {
-            return Err(Rejection::job_not_found("job_id", id));
-        }
-
-        let message = format!("job {id} has moved to the history and can't be retried");
-        let hint =
-            "submit it again; `millgrid cluster history` shows how long ended jobs can be retried";
-        Err(Rejection::conflict(ErrorReason::JobMoved, message).hint(hint))
-    }
-
-    /// Refuses a retry of `count` tasks if the job's queue was deleted, or can't take that many.
-    fn admit_queue_of_retry(&self, id: u64, job: &Job, count: u64) -> Result<(), Rejection> {
-        let queue = &job.settings.queue;
-        if !self.queues.contains_key(queue) {
-            let message = format!("the queue `{queue}` of job {id} was deleted");
-            let hint = format!("create it again with `millgrid queue create {queue}`");
-            return Err(Rejection::conflict(ErrorReason::QueueNotFound, message).hint(hint));
-        }
-
-        if self.has(Feature::Quotas) {
-            self.admit_waiting(&job.settings.owner, queue, count)?;
-        }
-        Ok(())
-    }
-
-    /// Refuses a retry of `count` tasks that would take the job's owner beyond their share of the grid.
-    fn admit_holdings_of_retry(&self, job: &Job, count: u64) -> Result<(), Rejection> {
-        if !self.has(Feature::OwnerShares) {
-            return self.admit_retry_without_shares(count);
-        }
-
-        let holdings = Holdings::of_tasks(count, job.settings.requirements.has_outputs);
-        self.admit_share(&job.settings.owner, holdings)
-    }
-
-    /// Checks the grid-wide number of tasks, under rules that have no shares per owner.
-    fn admit_retry_without_shares(&self, count: u64) -> Result<(), Rejection> {
-        if self.indexes.owners.all.tasks + count <= limits::UNENDED_TASKS {
-            return Ok(());
-        }
-
-        let message = "the grid is full";
-        let hint = "retry it later";
-        Err(Rejection::exhausted(ErrorReason::TooManyTasks, "ranges", message).hint(hint))
-    }
-
-    /// Refuses to retry a job that was never released and has a dependency that can no longer be met.
-    fn admit_dependencies_of_retry(&self, id: u64, job: &Job) -> Result<(), Rejection> {
-        if job.released {
-            return Ok(());
-        }
-
-        let impossible = job
-            .after()
-            .iter()
-            .find(|edge| !edge.is_by_task() && self.bearing(edge) == DependencyState::Impossible);
-        let Some(edge) = impossible else {
-            return Ok(());
-        };
-
-        let condition = edge.word();
-        let other = edge.job;
-        let outcome = state_word(self.state_of_job(other));
-        let message = format!("job {id} waits for {condition} of job {other}, which {outcome}");
-        let hint = if self.was_removed(other) {
-            format!("job {other} was removed: submit this one again")
-        } else {
-            format!("retry job {other} first")
-        };
-        Err(Rejection::conflict(ErrorReason::Dependency, message).hint(hint))
-    }
+/// Whether a retry needs [`Feature::OneAdmission`].
+pub(super) fn has_newer_fields(retry: &RetryTasks) -> bool {
+    !retry.states.is_empty() || !retry.wait_again_for.is_empty()
 }
 
-/// The phases whose tasks a retry queues again: those that it asks for, except that a multi-node job with a failed node
-/// needs all its nodes again.
-fn retried_phases(job: &Job, retry: &RetryTasks) -> &'static [TaskPhase] {
-    let has_failed_node = job.settings.nodes() > 0 && job.counts.failed > 0;
-    if has_failed_node {
-        &TaskPhase::ENDS
+/// The phases whose tasks a retry queues again: those that it asks for, except that a multi-node job needs all its nodes
+/// again.
+fn retried_phases(job: &Job, retry: &RetryTasks) -> Vec<TaskPhase> {
+    let asked = asked_phases(job, retry);
+    let nodes = job.settings.nodes();
+    let retries_a_node = nodes > 0 && count_tasks(job, &[Span::run(0, nodes)], &asked) > 0;
+
+    if retries_a_node {
+        TaskPhase::ENDS.to_vec()
     } else {
-        asked_phases(job, retry)
+        asked
     }
 }
 
 /// The phases whose tasks a retry asks for.
-fn asked_phases(job: &Job, retry: &RetryTasks) -> &'static [TaskPhase] {
-    if !retry.failed_only {
-        &TaskPhase::ENDS
-    } else if job.settings.sequential && job.counts.failed > 0 {
-        // The tasks behind a failed one were skipped because of it.
-        &[TaskPhase::Failed, TaskPhase::Skipped]
-    } else {
-        &[TaskPhase::Failed]
-    }
+fn asked_phases(job: &Job, retry: &RetryTasks) -> Vec<TaskPhase> {
+    let is_named = |state: TaskState| {
+        if retry.failed_only {
+            state == TaskState::Failed
+        } else {
+            retry.states.is_empty() || retry.states.contains(&i32::from(state))
+        }
+    };
+
+    // The tasks behind a failed one were skipped because of it.
+    let adds_skipped =
+        job.settings.sequential && job.counts.failed > 0 && is_named(TaskState::Failed);
+
+    FINAL_STATES
+        .into_iter()
+        .filter(|(_, state)| is_named(*state) || (adds_skipped && *state == TaskState::Skipped))
+        .map(|(phase, _)| phase)
+        .collect()
 }
 
 /// The number of tasks of these spans that are in one of the phases.
@@ -163,32 +77,6 @@ fn count_tasks(job: &Job, spans: &[Span], phases: &[TaskPhase]) -> u64 {
     }
 
     count
-}
-
-/// Whether the outputs of any task of these spans are being published.
-fn is_publishing_any(job: &Job, spans: &[Span]) -> bool {
-    if job.counts.publishing == 0 {
-        return false;
-    }
-
-    spans.iter().any(|span| {
-        let mut records = job.records.range(span.first..span.end);
-        records.any(|(ordinal, record)| record.publication().is_some() && span.has(*ordinal))
-    })
-}
-
-/// Whether any task of these spans that is in one of the phases may have started.
-fn may_have_started(job: &Job, spans: &[Span], phases: &[TaskPhase]) -> bool {
-    // After a recovery from a lost grid, a task without any attempt may have started in the old grid.
-    let is_from_lost_grid = cause_of_untried(job) == Cause::WorkerLost;
-
-    let mut ordinals = phases
-        .iter()
-        .flat_map(|phase| ordinals_in(job, spans, *phase));
-    ordinals.any(|ordinal| match job.newest_fact(ordinal) {
-        Some(fact) => fact.session != 0 || fact.cause == Cause::WorkerLost,
-        None => is_from_lost_grid,
-    })
 }
 
 /// The cause that is reported for the job's tasks that failed without any attempt.
@@ -232,18 +120,30 @@ fn ordinals_in_span(job: &Job, span: Span, phase: TaskPhase) -> impl Iterator<It
 impl Transition<'_> {
     pub fn retry(&mut self, retry: &RetryTasks) -> Outcome {
         let id = retry.job_id;
+        self.state.copy_job_for_waiting_ends(id);
+
         let job = self.state.jobs.get_mut(id).expect("it was looked up");
         let spans = selected(job, &retry.tasks);
         let phases = retried_phases(job, retry);
         let waits_by_task = job.waits_by_task();
 
-        forget_failures(job, &spans);
-        reopen_tasks(job, &spans, phases);
+        if phases.contains(&TaskPhase::Failed) {
+            forget_failures(job, &spans);
+        }
+        let succeeded_before = job.counts.succeeded;
+        reopen_tasks(job, &spans, &phases);
+        let rerun_successes = succeeded_before - job.counts.succeeded;
         if job.released {
             job.start_limits(self.state.time_ms);
         }
         if let Some(extra) = job.extra.as_deref_mut() {
             extra.reason = None;
+        }
+
+        self.wait_again(retry, &spans);
+        if self.state.has(Feature::EveryEnd) {
+            // The tasks may be skipped at once. That is a new end only if the job is known to have been open.
+            self.settle_touched_job(id);
         }
 
         for Span { first, end, .. } in spans {
@@ -253,7 +153,7 @@ impl Transition<'_> {
             }
         }
 
-        self.revise(retry);
+        self.revise(retry, rerun_successes);
         self.settle();
         self.weigh_dependencies(id);
         Outcome::Job(id)

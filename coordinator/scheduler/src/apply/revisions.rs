@@ -10,14 +10,10 @@ use proto::{
     v1::Resources,
 };
 
-use super::{
-    Transition,
-    needs::{admit_constraints, admit_resources},
-    submit::valid_hashes,
-};
+use super::{Transition, admission::WorkKind, submit::valid_hashes};
 use crate::{
     Feature, Rejection, State,
-    job::{Job, JobSettings, Record, Text, admit_time_limit},
+    job::{Job, JobSettings, Record, Text},
     limits,
     resources::{requirements::Requirements, shape::Shape},
     retention::owners::{self, Holdings},
@@ -31,54 +27,54 @@ pub(super) fn has_newer_fields(retry: &RetryTasks) -> bool {
 }
 
 impl State {
-    pub(super) fn admit_revision(&self, job: &Job, retry: &RetryTasks) -> Result<(), Rejection> {
-        if let Some(resources) = &retry.resources {
-            let shape = replaced(job.settings.shape(), resources);
-            admit_resources(&Resources::from(shape))?;
-        }
-        if let Some(time_limit_ms) = retry.time_limit_ms {
-            admit_time_limit("time_limit", time_limit_ms)?;
-        }
-        if let Some(change) = &retry.change {
-            self.admit_spec_change(retry.job_id, job, change)?;
-        }
+    /// Whether a retry changes its job.
+    pub fn kind_of_retry(&self, retry: &RetryTasks) -> WorkKind {
+        let current = self.jobs.get(retry.job_id).map(|job| &job.settings);
+        let changes_requirements = current.is_some_and(|settings| {
+            revised_requirements(&settings.requirements, retry) != *settings.requirements
+        });
 
-        Ok(())
+        if changes_requirements || retry.change.is_some() {
+            WorkKind::ChangedRetry
+        } else {
+            WorkKind::PlainRetry
+        }
     }
 
-    fn admit_spec_change(&self, id: u64, job: &Job, change: &SpecChange) -> Result<(), Rejection> {
-        if change.base_revision != job.revision() {
-            let message = format!("another retry has just changed job {id}");
-            let hint = format!("check it with `millgrid show {id}`, and retry again");
-            return Err(Rejection::conflict(ErrorReason::JobChanged, message).hint(hint));
-        }
+    /// The resources that a task would ask for after a retry, and then their alternatives. Empty if the job isn't in the
+    /// state.
+    pub fn resources_after(&self, retry: &RetryTasks) -> Vec<Resources> {
+        let Some(job) = self.jobs.get(retry.job_id) else {
+            return Vec::new();
+        };
 
-        admit_another_revision(id, job)?;
-        Rejection::at_most(
-            "change",
-            change.spec.len(),
-            limits::SPEC_BYTES,
-            "the spec has {} bytes",
-        )?;
-        admit_constraints(&change.constraints)?;
+        let revised = revised_requirements(&job.settings.requirements, retry);
+        revised.shapes.iter().map(|shape| (*shape).into()).collect()
+    }
 
+    /// Refuses a new spec whose blobs aren't stored, or are too many together with those of earlier revisions.
+    pub(super) fn admit_new_blobs(&self, job: &Job, change: &SpecChange) -> Result<(), Rejection> {
         self.admit_stored(&change.blobs)?;
+
         let blob_count = blobs_of(job).len() + new_blobs(job, change).len();
         Rejection::at_most(
             "change",
             blob_count,
             limits::BLOBS_OF_A_JOB,
             "the job's revisions refer to {} blobs",
-        )?;
-
-        let spec_bytes = change.spec.len() as u64;
-        let holdings = Holdings {
-            job_bytes: spec_bytes,
-            memory_bytes: spec_bytes,
-            ..Holdings::default()
-        };
-        self.admit_share(&job.settings.owner, holdings)
+        )
     }
+}
+
+/// Refuses a new spec that wasn't made from the job's current one, or for which the job can't keep another revision.
+pub(super) fn admit_new_spec(id: u64, job: &Job, change: &SpecChange) -> Result<(), Rejection> {
+    if change.base_revision != job.revision() {
+        let message = format!("another retry has just changed job {id}");
+        let hint = format!("check it with `millgrid show {id}`, and retry again");
+        return Err(Rejection::conflict(ErrorReason::JobChanged, message).hint(hint));
+    }
+
+    admit_another_revision(id, job)
 }
 
 /// Refuses to replace a job's spec if the job can't keep the current one among its former revisions.
@@ -96,9 +92,10 @@ fn admit_another_revision(id: u64, job: &Job) -> Result<(), Rejection> {
 }
 
 impl Transition<'_> {
-    /// Applies the changes of a retry, if it has any.
-    pub(super) fn revise(&mut self, retry: &RetryTasks) {
+    /// Applies the changes of a retry, if it has any. `rerun_successes` is the number of succeeded tasks that it has queued.
+    pub(super) fn revise(&mut self, retry: &RetryTasks, rerun_successes: u32) {
         let id = retry.job_id;
+        let keeps_results = self.state.has(Feature::AttemptResults);
         let keeps_revisions = self.state.has(Feature::Revisions);
         let State {
             jobs,
@@ -113,7 +110,9 @@ impl Transition<'_> {
 
         let current = &*job.settings.requirements;
         let requirements = revised_requirements(current, retry);
-        if requirements == *current && retry.change.is_none() {
+        // A task keeps one result for each revision, so a rerun needs a new one to leave the earlier result available.
+        let supersedes_results = keeps_results && current.has_outputs && rerun_successes > 0;
+        if requirements == *current && retry.change.is_none() && !supersedes_results {
             return;
         }
 
@@ -140,11 +139,19 @@ impl Transition<'_> {
             .change(owner, holdings_before, byte_holdings(job));
 
         let settings = JobSettings {
-            requirements: indexes.intern_requirements(requirements),
+            requirements: Arc::new(requirements),
             ..JobSettings::clone(&job.settings)
         };
         self.replace_settings(id, settings);
         self.touch(id);
+    }
+}
+
+/// A job's settings after a retry.
+pub(super) fn revised_settings(job: &Job, retry: &RetryTasks) -> JobSettings {
+    JobSettings {
+        requirements: Arc::new(revised_requirements(&job.settings.requirements, retry)),
+        ..JobSettings::clone(&job.settings)
     }
 }
 

@@ -1,14 +1,19 @@
 //! Changes to the priority and limits of a job that has not ended. They apply at once, also to running tasks.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use proto::{ErrorReason, internal::SetJob};
 
-use super::{Transition, revisions::limit_running_revisions};
+use super::{
+    Transition,
+    admission::{ChangedJob, WorkKind},
+    revisions::limit_running_revisions,
+};
 use crate::{
     Event, Outcome, Rejection, State,
-    job::{Job, JobSettings, Phase, admit_max_cost, admit_time_limit},
-    limits,
+    job::{Job, JobSettings, Phase},
     resources::requirements::Requirements,
-    state::indexes::Indexes,
 };
 
 /// A task that is queued again with more memory than its job asks for.
@@ -26,42 +31,14 @@ impl State {
         }
 
         let job = self.jobs.get(id).expect("it has not ended");
-        if job.settings.nodes() > 0 {
-            admit_multi_node_limits(set)?;
-        }
-        if set.max_cost_nanos.is_some_and(|nanos| nanos > 0) {
-            admit_max_cost(job.settings.at_most_once)?;
-        }
-        if let Some(priority) = set.priority {
-            Rejection::within("priority", priority, limits::PRIORITY)?;
-        }
-
-        if let Some(limit_ms) = set.time_limit_ms {
-            admit_time_limit("time_limit", limit_ms)?;
-        }
-        if let Some(limit_ms) = set.queue_time_limit_ms {
-            admit_time_limit("queue_time_limit", limit_ms)?;
-        }
-        if let Some(limit_ms) = set.total_time_limit_ms {
-            admit_time_limit("total_time_limit", limit_ms)?;
-        }
-
-        Ok(())
+        self.admit_changed_job(&ChangedJob {
+            kind: WorkKind::NewLimits,
+            job,
+            settings: changed_settings(&job.settings, set),
+            new_spec: Bytes::new(),
+            queued_tasks: 0,
+        })
     }
-}
-
-/// Refuses the limits on numbers of tasks, which a multi-node job can't have.
-fn admit_multi_node_limits(set: &SetJob) -> Result<(), Rejection> {
-    let message = "the nodes of a multi-node job start and stop together";
-
-    if set.max_running.is_some_and(|most| most > 0) {
-        return Err(Rejection::invalid("max_running", message));
-    }
-    if set.max_failures.is_some_and(|most| most > 0) {
-        return Err(Rejection::invalid("max_failures", message));
-    }
-
-    Ok(())
 }
 
 impl Transition<'_> {
@@ -74,7 +51,7 @@ impl Transition<'_> {
             .expect("it was looked up")
             .settings
             .clone();
-        let settings = changed_settings(&before, set, &mut self.state.indexes);
+        let settings = changed_settings(&before, set);
         let time_limit_ms = settings.requirements.time_limit_ms;
         let changes_deadlines = settings.queue_time_limit_ms != before.queue_time_limit_ms
             || settings.total_time_limit_ms != before.total_time_limit_ms;
@@ -126,7 +103,11 @@ impl Transition<'_> {
         }
 
         indexes.release_settings(&job.settings);
-        job.settings = indexes.intern(settings);
+        let requirements = indexes.intern_requirements(Arc::unwrap_or_clone(settings.requirements));
+        job.settings = indexes.intern(JobSettings {
+            requirements,
+            ..settings
+        });
         indexes.use_settings(&job.settings);
         indexes.note_replaced_settings();
 
@@ -139,14 +120,14 @@ impl Transition<'_> {
 }
 
 /// A job's settings with the fields that a command sets.
-fn changed_settings(before: &JobSettings, set: &SetJob, indexes: &mut Indexes) -> JobSettings {
+fn changed_settings(before: &JobSettings, set: &SetJob) -> JobSettings {
     let mut requirements = Requirements::clone(&before.requirements);
     if let Some(time_limit_ms) = set.time_limit_ms {
         requirements.time_limit_ms = time_limit_ms;
     }
 
     JobSettings {
-        requirements: indexes.intern_requirements(requirements),
+        requirements: Arc::new(requirements),
         priority: set.priority.unwrap_or(before.priority),
         max_running: set.max_running.unwrap_or(before.max_running),
         max_failures: set.max_failures.unwrap_or(before.max_failures),

@@ -229,7 +229,7 @@ fn name_of(asked: &str, job: u64, rules: u32) -> String {
     expanded.unwrap_or_else(|_| asked.to_owned())
 }
 
-fn queue_of(job: &JobSubmission) -> &str {
+pub(super) fn queue_of(job: &JobSubmission) -> &str {
     if job.queue.is_empty() {
         DEFAULT
     } else {

@@ -1,10 +1,12 @@
 //! The model: every task is a record of its own, and whatever can be counted is counted anew.
 
+use std::ops::Range;
+
 use proto::v1::{DependencyCondition as On, TaskState};
 
 use crate::{
     job::{GRID, Job, OUT_OF_TIME, Task, TaskStage, why},
-    operation::{Kind, Submit},
+    operation::{Kind, Retry, Submit},
 };
 
 const INFRASTRUCTURE_ATTEMPTS: u32 = 10;
@@ -539,35 +541,41 @@ impl Grid {
         self.weigh();
     }
 
-    /// Retries tasks; returns whether the retry is allowed.
-    pub fn retry(
-        &mut self,
-        id: usize,
-        failed_only: bool,
-        first: usize,
-        count: usize,
-        cpu: u64,
-    ) -> bool {
-        let tasks = first..first + count;
+    fn allows_retry(&self, id: usize, tasks: Range<usize>, asked: &Retry) -> bool {
         let job = &self.jobs[id];
-        let selected = |task: &Task| match task.at {
-            TaskStage::Ended(state) => !failed_only || state == TaskState::Failed,
-            _ => false,
-        };
-        let publishing = job.tasks[tasks.clone()]
+        let tasks = &job.tasks[tasks];
+        let waits_again = asked.waits_again && !job.after.is_empty();
+
+        let publishing = tasks
             .iter()
             .any(|task| matches!(task.at, TaskStage::Publishing { .. }));
-        let any = job.tasks[tasks.clone()].iter().any(selected);
+        let any = tasks.iter().any(|task| task.is_selected_by(asked));
         let twice = job.asked.at_most_once
-            && job.tasks[tasks.clone()]
+            && tasks
                 .iter()
-                .any(|task| selected(task) && task.started);
-        let ended_badly = |&(other, on, met): &(usize, On, bool)| {
-            !met && self.jobs[other].meets(on) == Some(false)
+                .any(|task| task.is_selected_by(asked) && task.started);
+        let ended_badly = job.after.iter().any(|&(other, on, met)| {
+            (waits_again || !met) && self.jobs[other].meets(on) == Some(false)
+        });
+
+        let concerned = if job.waits_as_a_whole() {
+            &job.tasks[..]
+        } else {
+            tasks
         };
-        if publishing || !any || twice || (!job.released && job.after.iter().any(ended_badly)) {
+        let has_started = waits_again && concerned.iter().any(Task::is_under_way);
+
+        let has_work = any || (waits_again && !job.ended());
+        let can_run = u64::from(job.asked.license) <= self.licenses;
+        has_work && can_run && !(publishing || twice || ended_badly || has_started)
+    }
+
+    /// Retries tasks; returns whether the retry is allowed.
+    pub fn retry(&mut self, id: usize, tasks: Range<usize>, asked: &Retry) -> bool {
+        if !self.allows_retry(id, tasks.clone(), asked) {
             return false;
         }
+
         let now_ms = self.time_ms;
         let job = &mut self.jobs[id];
         let to = if job.by_task() {
@@ -576,16 +584,26 @@ impl Grid {
             TaskStage::Pending
         };
         for task in &mut job.tasks[tasks] {
-            if selected(task) {
+            if task.is_selected_by(asked) {
                 (task.at, task.failures, task.lost, task.memory, task.tried) = (to, 0, 0, 0, false);
+            } else if asked.waits_again && task.at == TaskStage::Pending {
+                task.at = to;
             }
         }
-        if job.released && (job.queue_s > 0 || job.total_s > 0) {
+
+        let is_limited = job.queue_s > 0 || job.total_s > 0;
+        if job.released && is_limited {
             (job.released_ms, job.queue_is_over, job.total_is_over) = (now_ms, false, false);
         }
-        if cpu > 0 {
-            job.cpu = cpu;
+        if asked.waits_again && job.waits_as_a_whole() {
+            job.released = false;
+            job.was_limited = is_limited;
+            job.after.iter_mut().for_each(|(.., met)| *met = false);
         }
+        if asked.cpu > 0 {
+            job.cpu = u64::from(asked.cpu);
+        }
+
         self.weigh();
         true
     }

@@ -2,7 +2,7 @@
 
 use proto::v1::{DependencyCondition as On, JobState, TaskState};
 
-use crate::operation::{Kind, Submit};
+use crate::operation::{Kind, Retry, Submit};
 
 #[derive(Debug, Clone)]
 pub struct Job {
@@ -38,6 +38,17 @@ pub struct Task {
     pub ended_attempt: u32,
     /// An attempt may have run.
     pub started: bool,
+}
+
+impl Task {
+    pub fn is_selected_by(&self, retry: &Retry) -> bool {
+        matches!(self.at, TaskStage::Ended(state) if retry.asks_for(state))
+    }
+
+    /// Whether the task was granted in this run, and has not ended.
+    pub fn is_under_way(&self) -> bool {
+        self.tried && !matches!(self.at, TaskStage::Ended(_))
+    }
 }
 
 /// A failure, ordered by precedence: whether the task itself is to blame, the shell's code, and the exit code.
@@ -132,6 +143,10 @@ impl Job {
 
     pub fn by_task(&self) -> bool {
         self.after.iter().any(|(_, on, _)| *on == On::Element)
+    }
+
+    pub fn waits_as_a_whole(&self) -> bool {
+        self.after.iter().any(|(_, on, _)| *on != On::Element)
     }
 
     /// Whether the job meets a dependency on it as a whole; `None` until it has ended, and for one task by task.

@@ -2,7 +2,7 @@
 
 use proptest::bool::{ANY, weighted};
 use proptest::prelude::*;
-use proto::v1::DependencyCondition as On;
+use proto::v1::{DependencyCondition as On, TaskState};
 
 #[derive(Debug, Clone)]
 pub enum Operation {
@@ -64,12 +64,7 @@ pub enum Operation {
     License {
         total: u8,
     },
-    Retry {
-        job: u8,
-        failed_only: bool,
-        range: Option<(u8, u8)>,
-        cpu: u8,
-    },
+    Retry(Retry),
     Hold {
         job: u8,
         hold: bool,
@@ -191,6 +186,57 @@ fn range() -> impl Strategy<Value = Option<(u8, u8)>> {
     prop::option::of((0..6u8, 1..4u8))
 }
 
+#[derive(Debug, Clone, Default)]
+pub struct Retry {
+    pub job: u8,
+    pub failed_only: bool,
+    /// Empty with `failed_only`.
+    pub states: Vec<TaskState>,
+    pub range: Option<(u8, u8)>,
+    pub cpu: u8,
+    /// Whether the job waits again for all its dependencies.
+    pub waits_again: bool,
+}
+
+impl Retry {
+    pub fn asks_for(&self, state: TaskState) -> bool {
+        if self.failed_only {
+            state == TaskState::Failed
+        } else {
+            self.states.is_empty() || self.states.contains(&state)
+        }
+    }
+}
+
+fn retry() -> impl Strategy<Value = Retry> {
+    let final_states = vec![
+        TaskState::Succeeded,
+        TaskState::Failed,
+        TaskState::Cancelled,
+        TaskState::Skipped,
+    ];
+    let states = prop::sample::subsequence(final_states, 0..=3);
+
+    (
+        0..8u8,
+        weighted(0.3),
+        states,
+        range(),
+        0..3u8,
+        weighted(0.3),
+    )
+        .prop_map(
+            |(job, failed_only, states, range, cpu, waits_again)| Retry {
+                job,
+                failed_only,
+                states: if failed_only { Vec::new() } else { states },
+                range,
+                cpu,
+                waits_again,
+            },
+        )
+}
+
 pub fn any() -> impl Strategy<Value = Operation> {
     prop_oneof![
         4 => submit().prop_map(Operation::Submit),
@@ -211,8 +257,7 @@ pub fn any() -> impl Strategy<Value = Operation> {
         1 => (weighted(0.3), 0..4u8, 0..4u8)
             .prop_map(|(paused, max_running, quota)| Operation::Queue { paused, max_running, quota }),
         1 => (1..5u8).prop_map(|total| Operation::License { total }),
-        2 => (0..8u8, ANY, range(), 0..3u8)
-            .prop_map(|(job, failed_only, range, cpu)| Operation::Retry { job, failed_only, range, cpu }),
+        3 => retry().prop_map(Operation::Retry),
         1 => (0..8u8, ANY).prop_map(|(job, hold)| Operation::Hold { job, hold }),
         3 => (0..20_000u16).prop_map(|ms| Operation::Wait { ms }),
         2 => Just(Operation::Cut),

@@ -25,7 +25,7 @@ use scheduler::{
 use crate::{
     grid::{Grid, Session},
     job::TaskStage,
-    operation::{Kind, Operation, Submit},
+    operation::{Kind, Operation, Retry, Submit},
 };
 
 pub struct Pair {
@@ -310,12 +310,7 @@ impl Pair {
                 quota,
             } => self.queue(*paused, *max_running, *quota),
             Operation::License { total } => self.license(u64::from(*total)),
-            Operation::Retry {
-                job,
-                failed_only,
-                range,
-                cpu,
-            } => self.retry(*job, *failed_only, *range, *cpu),
+            Operation::Retry(asked) => self.retry(asked),
             Operation::Hold { job, hold } => {
                 let Some(id) = self.job(*job) else { return };
                 let hold = *hold;
@@ -797,16 +792,25 @@ impl Pair {
         );
     }
 
-    fn retry(&mut self, job: u8, failed_only: bool, range: Option<(u8, u8)>, cpu: u8) {
-        let Some(id) = self.job(job) else { return };
-        let (tasks, first, count) = self.range(id, range);
+    fn retry(&mut self, asked: &Retry) {
+        let Some(id) = self.job(asked.job) else {
+            return;
+        };
+        let (tasks, first, count) = self.range(id, asked.range);
+        let dependencies = self.grid.jobs[id].after.iter();
+        let wait_again_for = dependencies
+            .filter(|_| asked.waits_again)
+            .map(|(other, ..)| *other as u64 + 1)
+            .collect();
+
         let applied = self.apply(C::RetryTasks(RetryTasks {
-            request: None,
             job_id: id as u64 + 1,
             tasks,
-            failed_only,
-            resources: (cpu > 0).then(|| Resources {
-                cpu_milli: u64::from(cpu) * 1000,
+            failed_only: asked.failed_only,
+            states: asked.states.iter().copied().map(i32::from).collect(),
+            wait_again_for,
+            resources: (asked.cpu > 0).then(|| Resources {
+                cpu_milli: u64::from(asked.cpu) * 1000,
                 ..Resources::default()
             }),
             ..RetryTasks::default()
@@ -819,9 +823,7 @@ impl Pair {
             );
             return;
         }
-        let allowed = self
-            .grid
-            .retry(id, failed_only, first, count, u64::from(cpu));
+        let allowed = self.grid.retry(id, first..first + count, asked);
         assert_eq!(
             applied.outcomes[0].is_ok(),
             allowed,

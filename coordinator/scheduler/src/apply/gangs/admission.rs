@@ -20,13 +20,8 @@ use crate::{
 const MIN_READY_MS: u64 = 1_000;
 
 impl State {
-    /// Refuses a multi-node job that is malformed, or has more nodes than the grid could ever run.
-    pub(in crate::apply) fn admit_gang(
-        &self,
-        owner: &str,
-        queue: &str,
-        job: &JobSubmission,
-    ) -> Result<(), Rejection> {
+    /// Refuses a multi-node job that is malformed.
+    pub(in crate::apply) fn admit_gang(&self, job: &JobSubmission) -> Result<(), Rejection> {
         let has_gang_settings = job.nodes > 0 || job.launches_first || job.ready_time_ms > 0;
         if !has_gang_settings {
             return Ok(());
@@ -38,7 +33,19 @@ impl State {
             let message = "the ready time must be between one second and one day";
             return Err(Rejection::invalid("ready_time", message));
         }
-        admit_no_conflicts(job)?;
+        admit_no_conflicts(job)
+    }
+
+    /// Refuses a multi-node job with more nodes than the grid could ever run. The job must be well-formed.
+    pub(in crate::apply) fn admit_node_count(
+        &self,
+        owner: &str,
+        queue: &str,
+        job: &JobSubmission,
+    ) -> Result<(), Rejection> {
+        if job.nodes == 0 {
+            return Ok(());
+        }
 
         let shape = job.resources.as_ref().map(Shape::from).unwrap_or_default();
         self.admit_by_limits(owner, queue, job, &shape)?;

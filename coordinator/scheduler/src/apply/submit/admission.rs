@@ -1,4 +1,5 @@
-//! The validation of a submit: each job on its own, then all of them against the limits of the grid, owner and queues.
+//! The validation of a submit: the admission of all runnable work, and the checks of what only a new job has, such as
+//! its indexes and dependencies.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +12,12 @@ use proto::{
 use super::queue_of;
 use crate::{
     Feature, Rejection, State,
-    apply::{owner_of, queues::queue_not_found},
+    apply::{admission::WorkKind, owner_of},
     limits,
     retention::{
         memory::footprint,
         owners::{self, Holdings},
     },
-    sharing::queue::Queue,
 };
 
 /// The sums over the jobs of one submit.
@@ -75,47 +75,19 @@ impl State {
         let mut sizes = Vec::with_capacity(jobs.len());
         for job in jobs {
             let tasks = self.admit_job(owner, job, &sizes)?;
-            self.admit_preemptible(job)?;
             sizes.push(tasks);
             totals.add(job, tasks);
         }
 
-        if self.has(Feature::OwnerShares) {
-            self.admit_share(owner, totals.holdings)?;
-        } else {
+        if !self.has(Feature::OwnerShares) {
             self.admit_totals_without_shares(&totals)?;
         }
-
-        for (queue, tasks) in totals.tasks_by_queue {
-            self.admit_undrained_queue(queue)?;
-            self.admit_waiting(owner, queue, tasks)?;
-        }
-
-        Ok(())
-    }
-
-    fn admit_undrained_queue(&self, name: &str) -> Result<(), Rejection> {
-        let queue = self.queues.get(name).expect("its queue was looked up");
-        if !queue.draining {
-            return Ok(());
-        }
-
-        let message = format!("queue `{name}` is drained: it takes no new jobs");
-        Err(Rejection::conflict(ErrorReason::QueueDraining, message)
-            .field("queue")
-            .hint("submit to another queue, or open it with `millgrid queue resume`"))
-    }
-
-    /// Refuses `more` tasks if they would wait beyond what the queue, or an owner in it, may have.
-    pub(in crate::apply) fn admit_waiting(
-        &self,
-        owner: &str,
-        name: &str,
-        more: u64,
-    ) -> Result<(), Rejection> {
-        let queue = self.queues.get(name).expect("its queue was looked up");
-        admit_queue_limit(name, queue, more)?;
-        admit_owner_quota(name, queue, owner, more)
+        self.admit_room(
+            WorkKind::Submit,
+            owner,
+            totals.holdings,
+            &totals.tasks_by_queue,
+        )
     }
 
     /// Checks the grid-wide number of jobs, under rules that have no shares per owner.
@@ -170,30 +142,14 @@ impl State {
         job: &JobSubmission,
         earlier_sizes: &[u64],
     ) -> Result<u64, Rejection> {
-        admit_spec_size(job)?;
-        Rejection::at_most(
-            "name",
-            job.name.len(),
-            limits::NAME_BYTES,
-            "the name has {} bytes",
-        )?;
-
-        let queue = queue_of(job);
-        if !self.queues.contains_key(queue) {
-            return Err(queue_not_found("queue", &job.queue));
-        }
-
-        admit_labels(&job.labels)?;
-        Rejection::within("priority", job.priority, limits::PRIORITY)?;
-        self.admit_needs(job)?;
-        self.admit_newer_settings(job)?;
-        self.admit_gang(owner, queue, job)?;
+        self.admit_terms(WorkKind::Submit, owner, job)?;
 
         let tasks = admit_ranges(job)?;
         self.admit_dependencies(job, tasks, earlier_sizes)?;
 
         admit_blob_count(job)?;
         self.admit_stored(&job.blobs)?;
+        self.admit_queue_policy(WorkKind::Submit, job)?;
 
         Ok(tasks)
     }
@@ -221,50 +177,6 @@ pub(super) fn admit_owner_name(owner: &str) -> Result<(), Rejection> {
 
     let message = format!("the owner's name has {} bytes", owner.len());
     Err(Rejection::invalid("owner", message))
-}
-
-/// Refuses `more` tasks beyond the queue's `max_queued`, where 0 means no limit.
-fn admit_queue_limit(name: &str, queue: &Queue, more: u64) -> Result<(), Rejection> {
-    let queued = queue.load.queued;
-    let most = queue.limits.max_queued;
-    if most == 0 || queued + more <= most {
-        return Ok(());
-    }
-
-    let message = format!("queue `{name}` is full: {queued} of {most} tasks, {more} more asked");
-    let hint =
-        format!("retry later or raise its limit with `millgrid queue set {name} --max-queued`");
-    Err(Rejection::exhausted(ErrorReason::QueueFull, "queue", message).hint(hint))
-}
-
-/// Refuses `more` tasks beyond the `max_queued` of an owner's quota in a queue, where 0 means no limit.
-fn admit_owner_quota(name: &str, queue: &Queue, owner: &str, more: u64) -> Result<(), Rejection> {
-    let most = queue.quotas.of(owner).limits.max_queued;
-    if most == 0 {
-        return Ok(());
-    }
-
-    let queued = queue.load_of(owner).queued;
-    if queued + more <= most {
-        return Ok(());
-    }
-
-    let message = format!(
-        "`{owner}` has {queued} of {most} tasks waiting in queue `{name}`, {more} more asked"
-    );
-    let hint = format!("submit them when some have started; see `millgrid queue show {name}`");
-    Err(Rejection::exhausted(ErrorReason::OwnerQuota, "queue", message).hint(hint))
-}
-
-fn admit_spec_size(job: &JobSubmission) -> Result<(), Rejection> {
-    let length = job.spec.len();
-    let most = limits::SPEC_BYTES;
-    if length <= most {
-        return Ok(());
-    }
-
-    let message = format!("the spec has {length} bytes, {most} at most");
-    Err(Rejection::invalid("spec", message).hint("put large values into blobs or on S3"))
 }
 
 /// Validates the indexes of a job's tasks, and returns their number.
