@@ -64,6 +64,7 @@ fn response_to(
         Outcome::Job(_) if is_removal => Response::RemoveJob(v1::RemoveJobResponse {}),
         Outcome::Job(id) => Response::Job(v1::Job {
             skipped_dependents: state.skipped_dependents(id),
+            dependents: state.dependents(id),
             ..find_job(id)?
         }),
         Outcome::Blob(hash) => Response::UploadBlob(v1::UploadBlobResponse {

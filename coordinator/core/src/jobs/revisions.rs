@@ -6,10 +6,10 @@ use proto::{
     ErrorReason,
     archives::PROJECT_PATH,
     image::{Location, Reference},
-    internal::{Refusal, RetryTasks, SpecChange, command::Command},
+    internal::{OrdinalRange, Refusal, RetryTasks, SpecChange, command::Command},
     legacy,
     ranges::Effort,
-    v1::{Archive, JobChange, JobSpec, Resources, RetryJobRequest, Revision},
+    v1::{Archive, JobChange, JobSpec, RetryJobRequest, Revision},
 };
 use scheduler::State;
 
@@ -21,6 +21,7 @@ use crate::{
     calls::CallOrigin,
     core::context::Context,
     jobs::{
+        admission::Intake,
         requests::{selected, stamp},
         staging, submission,
     },
@@ -31,33 +32,34 @@ use crate::{
 /// The changed variables that a list of revisions shows.
 const MAX_SHOWN_VARIABLES: usize = 64;
 
+/// Validates a retry, and returns its command.
 pub(crate) fn retry(
     context: &Context,
     specs: &mut Specs,
+    mut intake: Intake,
     origin: &CallOrigin,
     mut request: RetryJobRequest,
 ) -> Result<Command, Refusal> {
-    if let Some(changed) = &request.resources {
-        let now = context
-            .state()
-            .needs(request.job_id)
-            .map(|(resources, _)| resources)
-            .unwrap_or_default();
-        let pick = |new: u64, old: u64| if new == 0 { old } else { new };
-        let resources = Resources {
-            cpu_milli: pick(changed.cpu_milli, now.cpu_milli),
-            memory_mib: pick(changed.memory_mib, now.memory_mib),
-            gpus: if changed.gpus == 0 {
-                now.gpus
-            } else {
-                changed.gpus
-            },
-            scratch_gib: pick(changed.scratch_gib, now.scratch_gib),
-        };
-        submission::check_feasible(context, Some(&resources), &[])?;
+    let state = context.state();
+    let job_id = request.job_id;
+    let stamped = RetryTasks {
+        request: stamp(origin, &mut request, |request| &mut request.request_id),
+        job_id,
+        ..RetryTasks::default()
+    };
+
+    // A repeat of an accepted retry adds no work, so it is answered whatever has changed since. Its range is empty, so that
+    // it is refused if the first answer expires before the command is applied.
+    let repeat = Command::RetryTasks(RetryTasks {
+        tasks: vec![OrdinalRange::run(0, 0)],
+        ..stamped.clone()
+    });
+    if state.was_answered(&repeat) {
+        return Ok(repeat);
     }
-    if specs.takes_input(context.state(), request.job_id) {
-        let message = format!("the standard input of job {} is gone", request.job_id);
+
+    if specs.takes_input(state, job_id) {
+        let message = format!("the standard input of job {job_id} is gone");
         let hint = "run it again, with its input";
         return Err(refusal(
             Code::FailedPrecondition,
@@ -66,24 +68,45 @@ pub(crate) fn retry(
             hint,
         ));
     }
-    let stamp = stamp(origin, &mut request, |request| &mut request.request_id);
-    let tasks = selected(context.state(), request.job_id, &request.ranges)?;
+
+    let tasks = tasks_to_retry(state, &request)?;
     let change = match request.change {
         // The rules refuse the retry of a job in the history.
-        Some(change) if context.state().gone(request.job_id).is_none() => {
-            admit(context, origin, request.job_id, change)?
-        }
+        Some(change) if state.gone(job_id).is_none() => admit(context, origin, job_id, change)?,
         _ => None,
     };
-    Ok(Command::RetryTasks(RetryTasks {
-        request: stamp,
-        job_id: request.job_id,
+    let retry = RetryTasks {
         tasks,
         failed_only: request.failed_only,
+        states: request.states,
+        wait_again_for: request.wait_again_for,
         resources: request.resources,
         time_limit_ms: submission::duration_ms(request.time_limit.as_ref(), "time_limit")?,
         change,
-    }))
+        ..stamped
+    };
+
+    intake.admit_retry(context, &retry)?;
+    Ok(Command::RetryTasks(retry))
+}
+
+/// The tasks that a retry names, or else those whose twins in the jobs of `wait_again_for` run again. Empty means all.
+fn tasks_to_retry(state: &State, request: &RetryJobRequest) -> Result<Vec<OrdinalRange>, Refusal> {
+    let job_id = request.job_id;
+    if !request.ranges.is_empty() {
+        return selected(state, job_id, &request.ranges);
+    }
+
+    match state.tasks_behind_retried_twins(job_id, &request.wait_again_for) {
+        None => Ok(Vec::new()),
+        Some(tasks) if tasks.is_empty() => Err(refusal(
+            Code::FailedPrecondition,
+            ErrorReason::NothingToRetry,
+            format!("no task of job {job_id} waits for a task that runs again"),
+            "",
+        )),
+        Some(tasks) => Ok(tasks),
+    }
 }
 
 /// Refuses a change unless the caller owns the job and could submit the changed job now. Not even an admin may change

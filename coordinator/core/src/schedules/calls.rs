@@ -16,7 +16,7 @@ use proto::{
     v1::{self, JobSpec, Overlap, RunTrigger},
     wire::Wire,
 };
-use scheduler::{Rejection, ScheduleOutcome, State};
+use scheduler::{Rejection, ScheduleOutcome, State, WorkKind};
 
 use super::{
     jobs,
@@ -30,6 +30,7 @@ use crate::{
     calls::CallOrigin,
     core::context::Context,
     jobs::{
+        admission::Intake,
         delay::{time_ms, timestamp},
         rate_limit::SubmitRateLimiter,
         requests,
@@ -283,16 +284,17 @@ impl<'s> Handlers<'s> {
             ..FireSchedule::default()
         });
         if !context.state().was_answered(&fire) {
-            marks.check_new_work(context)?;
             let queues = schedule
                 .definition
                 .iter()
-                .flat_map(|definition| &definition.queues);
-            paces.take(
-                context,
-                &origin.caller.name,
-                queues.map(String::as_str).collect(),
-            )?;
+                .flat_map(|definition| &definition.queues)
+                .map(String::as_str);
+            let mut intake = Intake {
+                consistency: marks,
+                rate_limiter: paces,
+            };
+            let owner = &origin.caller.name;
+            intake.admit(context, WorkKind::Submit, owner, queues.collect())?;
         }
         let question = Question::Check {
             expression: expression_of(schedule),

@@ -27,6 +27,7 @@ mod pool_launches;
 mod pool_prices;
 mod pools;
 mod results;
+mod retries;
 mod revisions;
 mod sample;
 mod schedules;
