@@ -1,6 +1,6 @@
 //! The history: where jobs go that ended long ago.
 //!
-//! An ended job is *due* when it ended long enough ago, or when ended jobs are too many or too large. Due jobs are
+//! An ended job is *due* when it ended long enough ago, when ended jobs are too many, or for a [`shortage`]. Due jobs are
 //! written, oldest end first, into *segments*, whose bytes depend only on the log and so are identical on every replica
 //! ([`cut`]). The state keeps each segment's checksum. Once a majority has stored a segment, an entry *settles* it, and
 //! its jobs leave the state, except for their outcome (for dependents) and their location. A job that is retried after
@@ -11,12 +11,15 @@
 
 mod archive;
 mod cut;
+mod movable;
 mod settle;
+mod shortage;
 
-use imbl::{OrdMap, OrdSet, Vector};
-use proto::v1::JobState;
+use imbl::{OrdMap, Vector};
 
 pub use self::archive::{Archive, Detail};
+pub(crate) use self::cut::append_piece;
+use self::movable::{EndKind, Movable};
 use crate::{Feature, State, job::Job, limits, retention::owners::bytes_of};
 
 /// The state's record of a segment. Segments are numbered from 1.
@@ -48,12 +51,8 @@ pub(crate) struct History {
     pub cuts: OrdMap<u64, Cut>,
     /// The partly written job, which the next segment continues.
     pub part: Option<Part>,
-    /// Derived: ended jobs that may be written, by the time of their end: see [`time_of_end`].
-    pub free: OrdSet<(i64, u64)>,
-    /// Derived: like `free`, which leaves them out, the jobs that failed.
-    pub free_failed: OrdSet<(i64, u64)>,
-    /// Derived: the approximate size of the jobs in both sets, in a segment.
-    pub free_bytes: u64,
+    /// Derived: the ended jobs that may be written.
+    pub free: Movable,
     /// Derived: the footprints of the jobs in `cuts` and `part`, which are about to leave.
     pub written_bytes: u64,
 }
@@ -101,9 +100,7 @@ impl Default for History {
             settled: 0,
             cuts: OrdMap::new(),
             part: None,
-            free: OrdSet::new(),
-            free_failed: OrdSet::new(),
-            free_bytes: 0,
+            free: Movable::default(),
             written_bytes: 0,
         }
     }
@@ -124,32 +121,31 @@ impl History {
         let Some(ended) = time_of_end(rules, job) else {
             return;
         };
-        let set = if job.state() == JobState::Failed {
-            &mut self.free_failed
+        if free {
+            self.free.insert((ended, id), job);
         } else {
-            &mut self.free
-        };
-        if free && set.insert((ended, id)).is_none() {
-            self.free_bytes += kept_bytes(job);
-        } else if !free
-            && self
-                .free
-                .remove(&(ended, id))
-                .or_else(|| self.free_failed.remove(&(ended, id)))
-                .is_some()
-        {
-            self.free_bytes -= kept_bytes(job);
+            self.free.remove((ended, id), job);
         }
     }
 
-    fn free_jobs(&self) -> u64 {
-        (self.free.len() + self.free_failed.len()) as u64
+    /// Carries a change of a job's footprint over to the sums that include it.
+    pub fn recount(&mut self, rules: u32, id: u64, job: &Job, before: u64) {
+        if self.is_written(id) {
+            self.written_bytes = self.written_bytes + job.indexed.footprint - before;
+        } else if let Some(ended) = time_of_end(rules, job) {
+            self.free.recount((ended, id), job, before);
+        }
+    }
+
+    /// The job that ended first among those that may be written.
+    pub fn oldest_free(&self) -> Option<(i64, u64)> {
+        self.free.oldest(&EndKind::ALL)
     }
 
     /// Whether the jobs that may be written are enough for a whole segment.
     pub fn fills_segment(&self) -> bool {
-        self.free_jobs() >= limits::SEGMENT_JOBS as u64
-            || self.free_bytes >= limits::SEGMENT_BYTES as u64
+        self.free.count() >= limits::SEGMENT_JOBS as u64
+            || self.free.kept_bytes() >= limits::SEGMENT_BYTES as u64
     }
 
     pub fn is_written(&self, id: u64) -> bool {
@@ -197,15 +193,15 @@ impl State {
 
     /// Whether a `CutSegment` at this log time, and this time by the wall clock, would write something.
     pub fn is_history_due(&self, time_ms: u64, wall_ms: i64) -> bool {
-        self.history.part.is_some() || self.next_to_write(time_ms, wall_ms).is_some()
+        self.history.part.is_some()
+            || self.next_to_write(time_ms, wall_ms).is_some()
+            || self.memory_shortage().is_some()
     }
 
     /// Whether there is enough to write for more than one segment, by the number of jobs or by their bytes.
     pub fn is_history_full(&self) -> bool {
-        let over = self
-            .history
-            .free_jobs()
-            .saturating_sub(self.history.keep_jobs);
+        let free_jobs = self.history.free.count();
+        let over = free_jobs.saturating_sub(self.history.keep_jobs);
         self.history.part.is_some()
             || over >= limits::SEGMENT_JOBS as u64
             || self.is_heavy(limits::SEGMENT_BYTES as u64)
@@ -216,22 +212,40 @@ impl State {
     fn is_heavy(&self, over: u64) -> bool {
         self.has(Feature::OwnerShares)
             && self.voter_memory_bytes == 0
-            && self.history.free_bytes > limits::KEEP_BYTES + over
+            && self.history.free.kept_bytes() > limits::KEEP_BYTES + over
     }
 
-    /// The ended job to be written next, if one is due.
-    fn next_to_write(&self, time_ms: u64, wall_ms: i64) -> Option<u64> {
-        let history = &self.history;
-        let mut oldest = [&history.free, &history.free_failed]
-            .into_iter()
-            .filter_map(OrdSet::get_min)
-            .copied();
-        if self.excess_bytes() > 0 {
-            // Failed jobs go last, since a job in the history can't be retried.
-            return oldest.next().map(|(_, id)| id);
+    /// The ended jobs to be written next; none if none is due.
+    fn due_jobs(&self) -> Vec<u64> {
+        if let Some(id) = self.next_to_write(self.time_ms, self.wall_ms) {
+            return vec![id];
         }
-        let (ended, id) = oldest.min()?;
-        let many = history.free_jobs() > history.keep_jobs || self.is_heavy(0);
+
+        match self.memory_shortage() {
+            Some(shortage) => self.jobs_that_relieve(&shortage),
+            None => Vec::new(),
+        }
+    }
+
+    /// Before [`Feature::FairRetention`]: the job to be written when memory is short, whoever has caused that.
+    fn next_under_legacy_pressure(&self) -> Option<u64> {
+        let free = &self.history.free;
+        let not_failed = free.oldest(&[EndKind::Succeeded, EndKind::Stopped]);
+
+        // Failed jobs go last, since a job in the history can't be retried.
+        let (_, id) = not_failed.or_else(|| free.oldest(&[EndKind::Failed]))?;
+        Some(id)
+    }
+
+    /// The oldest ended job, if its age or the number of ended jobs makes it due.
+    fn next_to_write(&self, time_ms: u64, wall_ms: i64) -> Option<u64> {
+        if !self.has(Feature::FairRetention) && self.excess_bytes() > 0 {
+            return self.next_under_legacy_pressure();
+        }
+
+        let history = &self.history;
+        let (ended, id) = history.oldest_free()?;
+        let many = history.free.count() > history.keep_jobs || self.is_heavy(0);
         let age = if self.has(Feature::LogTime) {
             i64::try_from(time_ms)
                 .unwrap_or(i64::MAX)
@@ -245,11 +259,7 @@ impl State {
     /// Switches the history to log time. Jobs that have already ended count as ending now, because only the wall clock
     /// knows their real age.
     pub(crate) fn date_ends_by_log_time(&mut self) {
-        (
-            self.history.free,
-            self.history.free_failed,
-            self.history.free_bytes,
-        ) = (OrdSet::new(), OrdSet::new(), 0);
+        self.history.free = Movable::default();
         let ended: Vec<(u64, i64)> = self
             .jobs
             .iter()

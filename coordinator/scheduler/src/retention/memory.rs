@@ -12,13 +12,15 @@ use proto::{
 };
 
 pub(crate) use self::{footprint::allocated, ledger::Ledger};
-use crate::{Holdings, Outbox, Outcome, Rejection, State, apply::Transition, job::Job, limits};
+use super::outbox::NOTICE_BYTES;
+use crate::{
+    Feature, Holdings, Outbox, Outcome, Rejection, State, apply::Transition, job::Job, limits,
+};
 
 /// The entries of the state's smaller tables.
 const BLOB_BYTES: u64 = 256;
 const SEGMENT_BYTES: u64 = 56;
 const SESSION_BYTES: u64 = 48;
-const NOTICE_BYTES: u64 = 96;
 const REQUEST_ID_BYTES: u64 = 128;
 
 /// The state's memory.
@@ -42,11 +44,11 @@ impl Memory {
 }
 
 impl Holdings {
-    fn used_bytes(&self) -> u64 {
+    pub(crate) fn used_bytes(&self) -> u64 {
         self.memory_bytes + self.blob_bytes + self.definition_bytes
     }
 
-    fn reserved_bytes(&self) -> u64 {
+    pub(crate) fn reserved_bytes(&self) -> u64 {
         self.tasks * limits::RESERVED_TASK_BYTES + self.output_tasks * limits::RESERVED_OUTPUT_BYTES
     }
 }
@@ -65,7 +67,7 @@ impl State {
             + self.blobs.stored.len() as u64 * BLOB_BYTES
             + self.history.segments.len() as u64 * SEGMENT_BYTES
             + self.session_workers.len() as u64 * SESSION_BYTES
-            + self.outboxes.iter().map(Outbox::waiting).sum::<u64>() * NOTICE_BYTES;
+            + self.outboxes.iter().map(Outbox::bytes).sum::<u64>();
         Memory {
             used_bytes: all.used_bytes() + self.indexes.ledger.ended_bytes + tables,
             reserved_bytes: all.reserved_bytes(),
@@ -110,13 +112,16 @@ impl State {
 
     /// Whether ended jobs should move without waiting for more: they fill a segment, or submits are about to be refused.
     pub(crate) fn is_memory_pressing(&self) -> bool {
-        let Memory {
-            used_bytes,
-            limit_bytes,
-            ..
-        } = self.memory();
-        self.excess_bytes() > limit_bytes / 64
-            && (self.history.fills_segment() || used_bytes > limit_bytes / 16 * 15)
+        let memory = self.memory();
+        let is_large = self.excess_bytes() > memory.limit_bytes / 64;
+        let is_nearly_full = memory.used_bytes > memory.limit_bytes / 16 * 15;
+        if !self.has(Feature::FairRetention) {
+            return is_large && (is_nearly_full || self.history.fills_segment());
+        }
+
+        self.memory_shortage().is_some_and(|shortage| {
+            (is_large && is_nearly_full) || self.is_worth_a_segment(&shortage, memory)
+        })
     }
 
     /// Refuses a request for which there is no room. An owner may take seven eighths of what the others leave.

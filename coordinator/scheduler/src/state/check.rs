@@ -508,12 +508,7 @@ impl State {
             .iter()
             .filter(|((_, id), _)| !written(*id) && !bound(*id));
         let free: BTreeMap<_, _> = free.map(|(ended, bytes)| (*ended, *bytes)).collect();
-        let listed: BTreeSet<_> = history
-            .free
-            .iter()
-            .chain(&history.free_failed)
-            .copied()
-            .collect();
+        let listed: BTreeSet<_> = history.free.keys().collect();
         equal(
             "ended jobs that may leave are listed",
             &listed,
@@ -521,8 +516,19 @@ impl State {
         )?;
         equal(
             "their bytes add up",
-            &history.free_bytes,
+            &history.free.kept_bytes(),
             &free.values().sum(),
+        )?;
+        equal(
+            "the oldest of them is known",
+            &history.oldest_free(),
+            &listed.first().copied(),
+        )?;
+        let free_jobs = listed.iter().filter_map(|(_, id)| self.jobs.get(*id));
+        equal(
+            "their memory adds up",
+            &history.free.footprint(),
+            &free_jobs.map(footprint::of_job).sum(),
         )?;
         equal(
             "the memory of ended jobs adds up",

@@ -123,6 +123,11 @@ impl Archive {
         self.number
     }
 
+    /// A job that begins in the segment.
+    pub(crate) fn job(&self, id: u64) -> Option<&Arc<Job>> {
+        self.jobs.get(&id)
+    }
+
     /// The archive's approximate size in memory.
     pub fn bytes(&self) -> usize {
         let jobs: u64 = self.jobs.values().map(|job| footprint::of_job(job)).sum();
@@ -145,6 +150,17 @@ impl JobContinuation {
             job.extra_mut().outputs.extend(&self.outputs);
         }
         Ok(())
+    }
+}
+
+impl Tombstone {
+    /// The segments that hold the job: all of it, or its record without its tasks.
+    pub fn segments_for(&self, detail: Detail) -> Range<u32> {
+        let count = match detail {
+            Detail::Record => 1,
+            Detail::Tasks => self.segments,
+        };
+        self.first_segment..self.first_segment + count
     }
 }
 
@@ -191,15 +207,9 @@ impl State {
 
     /// The segments that hold a job that has left: all of it, or its record without its tasks.
     pub fn segments_of(&self, job: u64, detail: Detail) -> Range<u32> {
-        let Some(gone) = self.jobs.gone(job) else {
-            return 0..0;
-        };
-        let count = if detail == Detail::Tasks {
-            gone.segments
-        } else {
-            1
-        };
-        gone.first_segment..gone.first_segment + count
+        self.jobs
+            .gone(job)
+            .map_or(0..0, |gone| gone.segments_for(detail))
     }
 
     /// At most `most` segments that hold the records of jobs with ids from `from` downwards.
@@ -225,18 +235,34 @@ impl State {
         archives: &[Arc<Archive>],
         detail: Detail,
     ) -> Result<Option<Self>, SnapshotError> {
-        let Some(record) = self.read_from(archives, job, detail)? else {
-            return Ok(None);
-        };
-        // The job's attempts name their workers by session id; this table only grows, so it covers them.
-        let session_workers = self.session_workers.clone();
-        // The pools know the currency of the job's cost.
-        Ok(Some(Self {
-            session_workers,
+        match self.jobs.gone(job) {
+            Some(gone) => self.brought_from(job, gone, archives, detail),
+            None => Ok(None),
+        }
+    }
+
+    /// Like [`Self::brought`], for a job at a known location, which may have been removed since.
+    pub fn brought_from(
+        &self,
+        job: u64,
+        gone: Tombstone,
+        archives: &[Arc<Archive>],
+        detail: Detail,
+    ) -> Result<Option<Self>, SnapshotError> {
+        let record = read_from(archives, job, gone, detail)?;
+        Ok(record.map(|record| self.holding_only(job, record)))
+    }
+
+    /// A state that has only this job, and what its views need.
+    pub(crate) fn holding_only(&self, id: u64, job: Arc<Job>) -> Self {
+        Self {
+            // The job's attempts name their workers by session id; this table only grows, so it covers them.
+            session_workers: self.session_workers.clone(),
+            // The pools know the currency of the job's cost.
             pools: self.pools.clone(),
-            jobs: Jobs::alone(job, record),
+            jobs: Jobs::alone(id, job),
             ..Self::new()
-        }))
+        }
     }
 
     /// A clone of this state with the jobs of these segments restored, only for reading: the indexes don't have them.
@@ -248,45 +274,44 @@ impl State {
     ) -> Result<Self, SnapshotError> {
         let mut state = self.clone();
         for job in archives.iter().flat_map(|archive| archive.jobs.keys()) {
-            if let Some(record) = self.read_from(archives, *job, detail)? {
+            if let Some(gone) = self.jobs.gone(*job)
+                && let Some(record) = read_from(archives, *job, gone, detail)?
+            {
                 state.jobs.put_back(*job, record);
             }
         }
         Ok(state)
     }
+}
 
-    fn read_from(
-        &self,
-        archives: &[Arc<Archive>],
-        id: u64,
-        detail: Detail,
-    ) -> Result<Option<Arc<Job>>, SnapshotError> {
-        let Some(gone) = self.jobs.gone(id) else {
-            return Ok(None);
-        };
-        // Other segments may hold stale copies of a job that was retried after it was written.
-        let first = archives
-            .iter()
-            .find(|archive| archive.number == gone.first_segment);
-        let Some(job) = first.and_then(|archive| archive.jobs.get(&id)) else {
-            return Ok(None);
-        };
-        if gone.segments == 1 || detail == Detail::Record {
-            return Ok(Some(job.clone()));
-        }
-        let mut whole = Job::clone(job);
-        let numbers = gone.first_segment + 1..gone.first_segment + gone.segments;
-        let mut found = 0;
-        for more in archives
-            .iter()
-            .filter(|more| numbers.contains(&more.number))
-        {
-            let Some((_, more)) = more.more.as_ref().filter(|(of, _)| *of == id) else {
-                continue;
-            };
-            more.add_to(&mut whole)?;
-            found += 1;
-        }
-        Ok((found == gone.segments - 1).then(|| Arc::new(whole)))
+fn read_from(
+    archives: &[Arc<Archive>],
+    id: u64,
+    gone: Tombstone,
+    detail: Detail,
+) -> Result<Option<Arc<Job>>, SnapshotError> {
+    // Other segments may hold stale copies of a job that was retried after it was written.
+    let first = archives
+        .iter()
+        .find(|archive| archive.number == gone.first_segment);
+    let Some(job) = first.and_then(|archive| archive.jobs.get(&id)) else {
+        return Ok(None);
+    };
+    if gone.segments == 1 || detail == Detail::Record {
+        return Ok(Some(job.clone()));
     }
+    let mut whole = Job::clone(job);
+    let numbers = gone.first_segment + 1..gone.first_segment + gone.segments;
+    let mut found = 0;
+    for more in archives
+        .iter()
+        .filter(|more| numbers.contains(&more.number))
+    {
+        let Some((_, more)) = more.more.as_ref().filter(|(of, _)| *of == id) else {
+            continue;
+        };
+        more.add_to(&mut whole)?;
+        found += 1;
+    }
+    Ok((found == gone.segments - 1).then(|| Arc::new(whole)))
 }

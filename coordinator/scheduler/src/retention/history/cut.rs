@@ -1,6 +1,9 @@
 //! Writing segments.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use prost::Message;
@@ -48,12 +51,13 @@ impl Transition<'_> {
         let State { rules, index, .. } = *self.state;
         let number = self.state.history.segments.len() as u32 + 1;
         let mut writer = Writer::new(rules, number);
+        let mut due = VecDeque::new();
         while writer.has_space() {
             let Some(mut part) = self
                 .state
                 .history
                 .part
-                .or_else(|| self.begin(number, &mut writer))
+                .or_else(|| self.begin(number, &mut due, &mut writer))
             else {
                 break;
             };
@@ -96,11 +100,13 @@ impl Transition<'_> {
         Outcome::Count(jobs)
     }
 
-    /// Writes the record of the next job that is due.
-    fn begin(&mut self, number: u32, writer: &mut Writer) -> Option<Part> {
-        let id = self
-            .state
-            .next_to_write(self.state.time_ms, self.state.wall_ms)?;
+    /// Writes the record of the next job that is due. `due` has those that were found before and not yet written.
+    fn begin(&mut self, number: u32, due: &mut VecDeque<u64>, writer: &mut Writer) -> Option<Part> {
+        if due.is_empty() {
+            due.extend(self.state.due_jobs());
+        }
+        let id = due.pop_front()?;
+
         let State {
             rules,
             jobs,
@@ -226,7 +232,7 @@ impl Writer {
 }
 
 /// Appends a piece to the bytes of a segment, behind its length.
-pub(super) fn append_piece(piece: Piece, data: &mut Vec<u8>) {
+pub(crate) fn append_piece(piece: Piece, data: &mut Vec<u8>) {
     let piece = HistoryPiece { piece: Some(piece) };
     prost::encode_length_delimiter(piece.encoded_len(), data).expect("a vector grows");
     piece.append_to(data);

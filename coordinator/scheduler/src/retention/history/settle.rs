@@ -4,7 +4,12 @@ use proto::internal::{SetHistory, SettleSegments};
 use proto::v1::JobState;
 
 use super::Cut;
-use crate::{Outcome, Rejection, State, apply::Transition, job::Tombstone, limits};
+use crate::{
+    Feature, Outcome, Rejection, State,
+    apply::Transition,
+    job::{Job, Tombstone},
+    limits,
+};
 
 impl State {
     pub(crate) fn admit_settle(&self, settle: &SettleSegments) -> Result<(), Rejection> {
@@ -28,6 +33,32 @@ impl State {
             ));
         }
         Ok(())
+    }
+
+    /// Notes a job that has moved to the history in its owner's jobs that it depends on, so that their retries can name it.
+    fn note_archived_dependent(&mut self, id: u64, job: &Job) {
+        for edge in job.after() {
+            let awaited = self.jobs.get(edge.job);
+            if awaited.is_none_or(|awaited| awaited.settings.owner != job.settings.owner) {
+                continue;
+            }
+            let Some(awaited) = self.jobs.get_mut(edge.job) else {
+                continue;
+            };
+
+            let archived = awaited
+                .extra_mut()
+                .archived_dependents
+                .get_or_insert_default();
+            let ids = if job.state() == JobState::Succeeded {
+                &mut archived.succeeded
+            } else {
+                &mut archived.unsuccessful
+            };
+            if ids.len() < limits::ARCHIVED_DEPENDENTS && !ids.contains(&id) {
+                ids.push(id);
+            }
+        }
     }
 }
 
@@ -93,6 +124,9 @@ impl Transition<'_> {
         // Arrays that this job depended on task by task may now move to the history.
         for edge in job.after().iter().filter(|edge| edge.is_by_task()) {
             self.state.weigh_for_history(edge.job);
+        }
+        if self.state.has(Feature::FairRetention) && !gone.is_removed() {
+            self.state.note_archived_dependent(id, &job);
         }
     }
 

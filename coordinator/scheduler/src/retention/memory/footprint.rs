@@ -22,6 +22,8 @@ const RECORD_BYTES: u64 = 376;
 const PUBLICATION_BYTES: u64 = 4 << 10;
 /// A former revision without its spec, in a list that is half full.
 const REVISION_BYTES: u64 = 192;
+/// The lists of a job's dependents in the history, when they are full.
+const ARCHIVED_DEPENDENTS_BYTES: u64 = 176;
 /// The first node of a `BTreeMap`.
 const MAP_BYTES: u64 = 640;
 /// Settings, their requirements and their entries in the indexes. Requirements count as if they were never shared.
@@ -73,7 +75,9 @@ fn of_extra(extra: &RareFields) -> u64 {
     let revisions: u64 = revisions
         .map(|former| REVISION_BYTES + allocated(former.spec.len() as u64))
         .sum();
+    let dependents = u64::from(extra.archived_dependents.is_some()) * ARCHIVED_DEPENDENTS_BYTES;
     EXTRA_BYTES
+        + dependents
         + lists
         + revisions
         + edges

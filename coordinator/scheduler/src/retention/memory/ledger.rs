@@ -85,9 +85,7 @@ impl State {
             let now = footprint::of_job(job);
             job.indexed.footprint = now;
             self.indexes.count_footprint(job, before, now);
-            if self.history.is_written(id) {
-                self.history.written_bytes = self.history.written_bytes + now - before;
-            }
+            self.history.recount(self.rules, id, job, before);
         }
     }
 }
