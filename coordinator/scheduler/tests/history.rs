@@ -7,6 +7,8 @@ mod allocator;
 mod commands;
 #[path = "history/memory.rs"]
 mod memory;
+#[path = "history/retries.rs"]
+mod retries;
 
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::{ErrorReason, internal::RemoveJob};
 
 use super::{Transition, dependencies::jobs_waiting_for};
-use crate::{Outcome, Rejection, State, retention::history::Cut};
+use crate::{Feature, Outcome, Rejection, State, retention::history::Cut};
 
 impl State {
     /// Whether a job of this number existed and was removed.
@@ -53,8 +53,8 @@ impl State {
         self.admit_reported(id)
     }
 
-    /// Refuses to remove a job whose accounting row or webhook is still to be sent. An outbox holds only a job's id, so
-    /// a removal would lose the row or the message.
+    /// Refuses to remove a job whose accounting row is still to be written, since that sums up all its attempts. Without
+    /// copies of jobs in the outboxes, the same goes for a webhook.
     fn admit_reported(&self, id: u64) -> Result<(), Rejection> {
         if self.awaits_accounting(id) {
             let message =
@@ -63,7 +63,7 @@ impl State {
             return Err(Rejection::conflict(ErrorReason::JobNotReported, message).hint(hint));
         }
 
-        if self.awaits_webhook(id) {
+        if !self.has(Feature::EveryEnd) && self.awaits_webhook(id) {
             let message = format!("job {id} can't be removed until its webhook has been called");
             let hint = "try again in a minute";
             return Err(Rejection::conflict(ErrorReason::JobNotReported, message).hint(hint));
@@ -76,6 +76,8 @@ impl State {
 impl Transition<'_> {
     pub fn remove(&mut self, remove: &RemoveJob) -> Outcome {
         let id = remove.job_id;
+        self.state.copy_job_for_waiting_ends(id);
+
         let Some(job) = self.state.jobs.get(id) else {
             self.state.jobs.remove_from_history(id);
             return Outcome::Job(id);

@@ -66,11 +66,29 @@ impl State {
         self.skip_job_ids(given.jobs, silent_s);
         self.skip_session_ids(given.sessions);
         self.next_machine = self.next_machine.saturating_add(MACHINES);
+        if self.has(Feature::EveryEnd) {
+            self.note_restored_usage();
+        }
 
         Interrupted {
             again,
             at_most_once,
         }
+    }
+
+    /// Records how much of each job's usage this state knows. Accounting keeps what the lost grid has recorded beyond that.
+    fn note_restored_usage(&mut self) {
+        self.set_first_restored_session(self.given().sessions + 1);
+
+        let with_cost = self.jobs.iter().filter(|(_, job)| job.cost_nanos() > 0);
+        let ids: Vec<u64> = with_cost.map(|(id, _)| id).collect();
+        for id in ids {
+            if let Some(job) = self.jobs.get_mut(id) {
+                let extra = job.extra_mut();
+                extra.restored_cost_nanos = extra.cost_nanos;
+            }
+        }
+        self.count_footprints();
     }
 
     /// The number of leased tasks that may run again.

@@ -3,8 +3,9 @@
 //!
 //! An end enters with the entry that causes it and leaves with a later entry that confirms it as sent, so every leader
 //! continues where the last one stopped. Only numbers are kept: the sender reads the rest from the job, which is free to
-//! move to the history meanwhile.
+//! move to the history meanwhile. Before a retry or a removal, the outbox takes a copy of the job instead ([`copies`]).
 
+mod copies;
 mod deliveries;
 mod encoding;
 mod posting;
@@ -16,11 +17,15 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use proto::{internal::SetOutbox, v1::Destination};
 
-use self::deliveries::Deliveries;
+pub use self::copies::JobCopy;
+use self::{copies::Copies, deliveries::Deliveries};
 use crate::{Feature, Outcome, Rejection, State, apply::Transition};
 
+/// The memory of one item.
+pub(crate) const NOTICE_BYTES: u64 = 96;
+
 /// An end that waits in the outbox.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnsentEnd {
     /// The job's number.
     pub job: u64,
@@ -59,8 +64,11 @@ pub struct Outbox {
     ends: OrdMap<u64, (Notice, Option<Arc<str>>)>,
     /// Derived: how many of `ends` each owner has.
     shares: OrdMap<Arc<str>, usize>,
-    /// Derived, for accounting only: the job and the position of each job's end in `ends`.
-    job_ends: OrdSet<(u64, u64)>,
+    /// Derived: the job and the position of each end in `ends`.
+    by_job: OrdSet<(u64, u64)>,
+    copies: Copies,
+    /// For accounting only: the first session after the last restore; 0 if none is known.
+    first_restored_session: u64,
     /// For webhooks only.
     deliveries: Deliveries,
     dropped: u64,
@@ -96,6 +104,11 @@ impl Outbox {
         self.ends.len() as u64
     }
 
+    /// The memory that is counted for the waiting ends and their copies of jobs.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.waiting() * NOTICE_BYTES + self.copies.bytes()
+    }
+
     /// The total number of ends that found the outbox full.
     pub fn dropped(&self) -> u64 {
         self.dropped
@@ -111,6 +124,16 @@ impl Outbox {
         self.ends
             .range(position..)
             .map(|(position, (notice, _))| (*position, *notice))
+    }
+
+    /// The waiting ends of a job and its tasks from this position on, each with its position.
+    fn ends_of(&self, job: u64, from: u64) -> impl DoubleEndedIterator<Item = (u64, UnsentEnd)> {
+        let positions = self.by_job.range((job, from)..=(job, u64::MAX));
+
+        positions.filter_map(|(_, position)| match self.ends.get(position)? {
+            (Notice::End(end), _) => Some((*position, *end)),
+            (Notice::Slot { .. }, _) => None,
+        })
     }
 
     /// The position of the oldest end that waits, or else of the next one.
@@ -143,10 +166,8 @@ impl Outbox {
         if let Some(owner) = owner {
             *self.shares.entry(owner.clone()).or_default() += 1;
         }
-        if let (Destination::Accounting, Notice::End(UnsentEnd { job, task: None })) =
-            (self.destination, notice)
-        {
-            self.job_ends.insert((job, self.next));
+        if let Notice::End(end) = notice {
+            self.by_job.insert((end.job, self.next));
         }
         self.ends.insert(self.next, (notice, owner.cloned()));
         self.next += 1;
@@ -156,8 +177,9 @@ impl Outbox {
         let Some((notice, owner)) = self.ends.remove(&position) else {
             return;
         };
-        if let Notice::End(UnsentEnd { job, task: None }) = notice {
-            self.job_ends.remove(&(job, position));
+        if let Notice::End(end) = notice {
+            self.by_job.remove(&(end.job, position));
+            self.release_copy(end.job, position);
         }
         let Some(owner) = owner else { return };
         let share = self.shares.get_mut(&owner).expect("the end was counted");
@@ -180,11 +202,19 @@ impl State {
 
     /// Whether an end of this job has yet to be written to the accounting database.
     pub(crate) fn awaits_accounting(&self, job: u64) -> bool {
-        self.outbox(Destination::Accounting)
-            .job_ends
-            .range((job, 0)..=(job, u64::MAX))
-            .next()
-            .is_some()
+        let ends = self.outbox(Destination::Accounting).ends_of(job, 0);
+        ends.rev().any(|(_, end)| end.task.is_none())
+    }
+
+    /// The first session after the last restore, which separates the lost cluster's attempts from this one's.
+    pub fn first_restored_session(&self) -> Option<u64> {
+        let session = self.outbox(Destination::Accounting).first_restored_session;
+        (session > 0).then_some(session)
+    }
+
+    pub(crate) fn set_first_restored_session(&mut self, session: u64) {
+        self.outbox_mut(Destination::Accounting)
+            .first_restored_session = session;
     }
 
     pub(crate) fn admit_outbox(&self, set: &SetOutbox) -> Result<(), Rejection> {

@@ -24,32 +24,81 @@ pub struct Totals {
     pub max_memory_mib: u64,
 }
 
+/// The part of a job's or a task's usage that the grid had when it was restored.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Inherited {
+    /// The sums over the attempts from before the restore.
+    pub totals: Totals,
+    /// The job's cost at the restore.
+    pub cost_nanos: u64,
+}
+
 impl State {
     /// The totals of one task, or without an ordinal those of the whole job. The latter reads every attempt, so it doesn't
     /// belong on the core's thread.
     pub fn totals(&self, job: u64, ordinal: Option<u32>) -> Option<Totals> {
-        let job = self.jobs.get(job)?;
-        let mut totals = Totals::default();
-        let mut add_task = |ordinal: u32| {
-            job.facts(ordinal)
-                .iter()
-                .for_each(|attempt| totals.add(job, attempt))
+        totals_of(self.jobs.get(job)?, ordinal, |_| true)
+    }
+
+    /// The totals of a job as they were at an earlier end, by the wall clock.
+    pub fn totals_at(&self, job: u64, end_ms: i64) -> Option<Totals> {
+        totals_of(self.jobs.get(job)?, None, |attempt| {
+            attempt.granted_wall_ms <= end_ms
+        })
+    }
+
+    /// The usage of a task or a job from before the restore after which sessions begin at `first_session`.
+    pub fn inherited(
+        &self,
+        id: u64,
+        ordinal: Option<u32>,
+        first_session: u64,
+    ) -> Option<Inherited> {
+        let job = self.jobs.get(id)?;
+        let totals = totals_of(job, ordinal, |attempt| attempt.session < first_session)?;
+        let since = totals_of(job, ordinal, |attempt| attempt.session >= first_session)?;
+
+        // A job that was in the history at the restore has no record of its cost then, but it hasn't run since either.
+        let is_unchanged = job.ended() && since.attempts == 0;
+        let cost_nanos = match job.extra.as_deref() {
+            Some(extra) if !is_unchanged => extra.restored_cost_nanos,
+            Some(_) | None => job.cost_nanos(),
         };
-        match ordinal {
-            Some(ordinal) if ordinal >= job.tasks.count() => return None,
-            Some(ordinal) => add_task(ordinal),
-            None => {
-                for (number, chunk) in job.tasks.chunks_from(0) {
-                    let count = chunk
-                        .facts
-                        .as_ref()
-                        .map_or(0, |facts| facts.newest.len() as u32);
-                    (0..count).for_each(|position| add_task(number * CHUNK + position));
-                }
+
+        Some(Inherited { totals, cost_nanos })
+    }
+}
+
+/// The sums over those attempts of a task, or of all tasks, that `counts` accepts.
+fn totals_of(
+    job: &Job,
+    ordinal: Option<u32>,
+    counts: impl Fn(&EndedAttempt) -> bool,
+) -> Option<Totals> {
+    let mut totals = Totals::default();
+    let mut add_task = |ordinal: u32| {
+        for attempt in job.facts(ordinal) {
+            if counts(&attempt) {
+                totals.add(job, &attempt);
             }
         }
-        Some(totals)
+    };
+
+    match ordinal {
+        Some(ordinal) if ordinal >= job.tasks.count() => return None,
+        Some(ordinal) => add_task(ordinal),
+        None => {
+            for (number, chunk) in job.tasks.chunks_from(0) {
+                let count = chunk
+                    .facts
+                    .as_ref()
+                    .map_or(0, |facts| facts.newest.len() as u32);
+                (0..count).for_each(|position| add_task(number * CHUNK + position));
+            }
+        }
     }
+
+    Some(totals)
 }
 
 impl Totals {

@@ -19,7 +19,7 @@ use crate::{
 };
 
 impl Grid {
-    fn limited(limit_bytes: u64) -> Self {
+    pub fn limited(limit_bytes: u64) -> Self {
         let mut grid = Self::new();
         for version in 3..=NEWEST_RULES {
             grid.apply(C::RaiseRules(RaiseRules {
@@ -54,7 +54,7 @@ impl Grid {
     }
 
     /// Runs tasks until no more are granted. Each publishes this many outputs.
-    fn run_all(&mut self, exit_code: i32, outputs: u32) {
+    pub fn run_all(&mut self, exit_code: i32, outputs: u32) {
         while let keys @ [_, ..] = &self.grant()[..] {
             // The order is reversed, so that outputs are also inserted in front of their neighbours.
             for key in keys.iter().rev() {
@@ -80,7 +80,7 @@ impl Grid {
         }
     }
 
-    fn move_due_jobs(&mut self) {
+    pub fn move_due_jobs(&mut self) {
         while self.state.is_history_due(0, 0) {
             self.cut();
             self.check();
@@ -92,7 +92,7 @@ impl Grid {
     }
 
     /// Checks the invariants, and that a replica which starts from a snapshot counts the same.
-    fn check(&self) {
+    pub fn check(&self) {
         let restored = State::decode(self.state.encode()).unwrap();
         assert_eq!(
             (restored.memory(), restored.newest_job_of("")),
@@ -116,7 +116,7 @@ fn manifest(ordinal: u32, outputs: u32) -> Manifest {
     }
 }
 
-fn plain() -> JobSubmission {
+pub fn plain() -> JobSubmission {
     JobSubmission {
         is_array: false,
         ..array(1, 1_000)

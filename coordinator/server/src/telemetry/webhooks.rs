@@ -69,9 +69,7 @@ impl Sink for Webhooks {
 
     async fn send(&mut self, round: &Round) -> Result<(), Infallible> {
         self.forget_finished();
-        let mut ends = Vec::from_iter(&round.ends);
-        ends.sort_by_key(|end| end.position);
-        for end in ends {
+        for end in &round.ends {
             let Some(source) = end.webhook.as_ref().map(|claim| claim.source().to_owned()) else {
                 continue;
             };

@@ -56,8 +56,22 @@ fn messages_pass_broken_webhooks_and_survive_the_leader() {
     );
     assert_eq!(whole(&body["detail"], "job"), good);
 
+    // The messages of this job wait through a retry, its removal and a new leader.
+    let removed = notify("removed", "429");
+    wait_for_status(&grid, removed, "pending", "429");
+    grid.shell(&format!(
+        "millgrid retry {removed} --wait; millgrid job rm {removed}"
+    ))
+    .ok();
+
     let leader = grid.leader();
     grid.dev("kill", &[&leader]).ok();
+    set_webhook(&grid, "removed", "200");
+    grid.wait_for_lines("removed.200", 2, TIMEOUT);
+    let ends = grid.lines("removed.200");
+    assert_eq!(ends[0], grid.lines("removed.429")[0]);
+    assert_ne!(ends[1], ends[0]);
+
     set_webhook(&grid, "busy", "200");
     grid.wait_for_lines("busy.200", 1, TIMEOUT);
     assert_eq!(grid.lines("busy.200")[0], grid.lines("busy.429")[0]);

@@ -2,15 +2,18 @@
 
 use std::{collections::BTreeMap, iter, sync::Arc};
 
+use bytes::Bytes;
 use proto::{internal::StateOutbox, v1::Destination};
 
-use super::{Notice, Outbox, UnsentEnd};
+use super::{JobCopy, Notice, Outbox, UnsentEnd};
 use crate::SnapshotError;
 
 /// Ends in one piece.
 const ENDS_PER_PIECE: usize = 65_536;
 /// Statuses of webhooks in one piece.
 const DELIVERIES_PER_PIECE: usize = 1_024;
+/// A piece of copies ends with the one that reaches this size.
+const COPIES_PIECE_BYTES: u64 = 512 << 10;
 
 impl Outbox {
     /// The outbox's snapshot pieces. A never used outbox has none, so older releases can read that snapshot.
@@ -30,7 +33,28 @@ impl Outbox {
                 ..self.header()
             })
         });
-        empty.into_iter().chain(ends).chain(deliveries)
+        empty
+            .into_iter()
+            .chain(ends)
+            .chain(deliveries)
+            .chain(self.pieces_of_copies())
+    }
+
+    fn pieces_of_copies(&self) -> impl Iterator<Item = StateOutbox> + '_ {
+        let mut rest = self.copies.iter();
+
+        iter::from_fn(move || {
+            let mut piece = self.header();
+            let mut bytes = 0;
+            while bytes < COPIES_PIECE_BYTES
+                && let Some(copy) = rest.next()
+            {
+                bytes += copy.bytes();
+                piece.copies.push(copy.0.clone());
+            }
+
+            (!piece.copies.is_empty()).then_some(piece)
+        })
     }
 
     fn header(&self) -> StateOutbox {
@@ -40,6 +64,7 @@ impl Outbox {
             all_tasks: self.all_tasks,
             first: self.first(),
             dropped: self.dropped,
+            first_restored_session: self.first_restored_session,
             ..StateOutbox::default()
         }
     }
@@ -97,6 +122,7 @@ impl Outbox {
             return Err(SnapshotError("an outbox that no grid has written"));
         }
         (self.open, self.all_tasks, self.dropped) = (piece.open, piece.all_tasks, piece.dropped);
+        self.first_restored_session = piece.first_restored_session;
         let owners: Vec<Arc<str>> = piece.owners.into_iter().map(Arc::from).collect();
         let mut numbers = piece.owner_numbers.into_iter();
         let mut gaps = piece.gaps.into_iter();
@@ -124,6 +150,11 @@ impl Outbox {
                 delivery.position,
                 &delivery.status.unwrap_or_default(),
             );
+        }
+        for mut copy in piece.copies {
+            // A slice would keep the whole piece in memory.
+            copy.record = Bytes::copy_from_slice(&copy.record);
+            self.copies.insert(JobCopy(copy));
         }
         Ok(())
     }

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use proto::v1::{Destination, LoadAccountingRequest, TaskState};
 use scheduler::{Detail, UnsentEnd};
 
-use super::{End, HistoryError, ends::Reader};
+use super::{
+    End, HistoryError,
+    ends::{Reader, WantedEnd},
+};
 use crate::threads::inbox::Inbox;
 
 /// Jobs and tasks in one page.
@@ -49,15 +52,11 @@ pub async fn ended_page(
             let (ordinals, more) = source
                 .ordinals(job, &[], &ENDED, first, PAGE - wanted.len())
                 .unwrap_or_default();
-            wanted.extend(ordinals.into_iter().map(|ordinal| {
-                (
-                    0,
-                    UnsentEnd {
-                        job,
-                        task: Some(ordinal),
-                    },
-                )
-            }));
+            wanted.extend(
+                ordinals
+                    .into_iter()
+                    .map(|ordinal| end_of(job, Some(ordinal))),
+            );
             rest = more;
         }
         if let Some(ordinal) = rest {
@@ -67,7 +66,16 @@ pub async fn ended_page(
             });
             break;
         }
-        wanted.push((0, UnsentEnd { job, task: None }));
+        wanted.push(end_of(job, None));
     }
     Ok((reader.read(inbox, &state, &wanted).await?, next))
+}
+
+/// An end that is in no outbox.
+fn end_of(job: u64, task: Option<u32>) -> WantedEnd {
+    WantedEnd {
+        position: 0,
+        end: UnsentEnd { job, task },
+        copy: None,
+    }
 }

@@ -1,8 +1,7 @@
 //! The items that a sink gets at once, and their confirmation to the core.
 
 use std::{
-    cmp::Reverse,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -11,19 +10,24 @@ use proto::{
     limits::WEBHOOK_DETAIL_BYTES,
     v1::{ScheduleRun, WebhookState, WebhookStatus},
 };
-use scheduler::{Notice, State};
+use scheduler::{Feature, Notice, State, UnsentEnd};
 
-use super::{End, Health, HistoryError, ends::Reader};
+use super::{
+    End, Health, HistoryError,
+    ends::{Reader, WantedEnd},
+};
 use crate::{cluster::member::Running, threads::inbox::Inbox};
 
 /// Items in one round.
 const ROUND: usize = 500;
+/// The reason for giving up an end that can't be read any more.
+const UNREADABLE: &str = "a job was retried or removed while the outbox had no room for a copy of it, or its history was lost";
 
-/// The next items of an outbox. It may be empty, if all their jobs have been retried or removed.
+/// The next items of an outbox. It may be empty, if none of them can be read any more.
 pub struct Round {
     /// The cluster's id.
     pub grid: String,
-    /// The ends without duplicates, by job. A job's tasks come before it.
+    /// The ends in the order in which they happened, with at most one of each job and each task.
     pub ends: Vec<End>,
     /// For events only.
     pub slots: Vec<SkippedSlot>,
@@ -82,31 +86,52 @@ impl Round {
         from: u64,
     ) -> Result<Option<Self>, HistoryError> {
         let mut positions = BTreeSet::new();
-        let mut wanted = Vec::new();
+        let mut wanted: BTreeMap<UnsentEnd, WantedEnd> = BTreeMap::new();
         let mut slots = Vec::new();
-        for (position, notice) in state
-            .outbox(reporter.health.destination)
-            .since(from)
-            .take(ROUND)
-        {
-            positions.insert(position);
+
+        let outbox = state.outbox(reporter.health.destination);
+        for (position, notice) in outbox.since(from).take(ROUND) {
             match notice {
-                Notice::End(end) => wanted.push((position, end)),
+                Notice::End(end) => {
+                    // An earlier end of the same job or task must be delivered first. If it has no copy, it would read
+                    // like this one, which replaces it.
+                    if wanted
+                        .get(&end)
+                        .is_some_and(|earlier| earlier.copy.is_some())
+                    {
+                        break;
+                    }
+                    let copy = outbox.copy_for(end.job, position).cloned();
+                    wanted.insert(
+                        end,
+                        WantedEnd {
+                            position,
+                            end,
+                            copy,
+                        },
+                    );
+                }
                 Notice::Slot { schedule, run } => {
                     slots.extend(SkippedSlot::read(&state, schedule, run))
                 }
             }
+            positions.insert(position);
         }
         let Some(next_position) = positions.last().map(|last| last + 1) else {
             return Ok(None);
         };
-        wanted.sort_unstable_by_key(|(position, end)| {
-            (end.job, end.task.is_none(), end.task, Reverse(*position))
-        });
-        wanted.dedup_by_key(|(_, end)| *end);
-        let ends = reader
-            .read(reporter.inbox(), &Arc::new(state), &wanted)
-            .await?;
+
+        let mut wanted: Vec<WantedEnd> = wanted.into_values().collect();
+        wanted.sort_unstable_by_key(|wanted| (wanted.end.job, wanted.position));
+        let state = Arc::new(state);
+        let mut ends = reader.read(reporter.inbox(), &state, &wanted).await?;
+        ends.sort_unstable_by_key(|end| end.position);
+
+        if state.has(Feature::EveryEnd) {
+            let unreadable = wanted.len() - ends.len();
+            reporter.health.abandon(unreadable as u64, UNREADABLE);
+        }
+
         let grid = reporter.running.cluster_id().to_owned();
         let positions = Mutex::new(positions);
         Ok(Some(Self {
