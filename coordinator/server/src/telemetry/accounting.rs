@@ -102,7 +102,7 @@ impl Database {
         ends: &[End],
     ) -> Result<Written, DatabaseError> {
         // The connection is put back only after a success, so a failed or cancelled write closes it.
-        let connection = match self.connection.take().filter(Connection::is_usable) {
+        let mut connection = match self.connection.take().filter(Connection::is_usable) {
             Some(connection) => connection,
             None => Connection::open(&self.settings, &self.secrets).await?,
         };
@@ -117,9 +117,9 @@ impl Database {
         // Tasks come first, so that a reader who finds a job also finds its tasks.
         if self.settings.tasks || !tasks.is_empty() {
             written.tasks =
-                write_rows(&connection, &TASKS, &mut tasks, &mut written.refusals).await?;
+                write_rows(&mut connection, &TASKS, &mut tasks, &mut written.refusals).await?;
         }
-        written.jobs = write_rows(&connection, &JOBS, &mut jobs, &mut written.refusals).await?;
+        written.jobs = write_rows(&mut connection, &JOBS, &mut jobs, &mut written.refusals).await?;
         self.connection = Some(connection);
         Ok(written)
     }
@@ -127,7 +127,7 @@ impl Database {
 
 /// Writes the rows, and returns how many were accepted. A refused batch is halved until the rows at fault are found.
 async fn write_rows(
-    connection: &Connection,
+    connection: &mut Connection,
     table: &Table,
     rows: &mut [Value],
     refusals: &mut Vec<String>,

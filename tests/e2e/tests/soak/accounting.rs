@@ -121,7 +121,7 @@ fn costs_add_up_for_every_kind_of_job_also_after_a_restore_and_beside_another_gr
     database.sql("UPDATE millgrid_jobs SET cost = -1, log_index = 1e9");
     grid.shell("millgrid accounting load").ok();
     assert_eq!(database.sql("SELECT max(cost) FROM millgrid_jobs"), "-1");
-    restore(&grid);
+    restore(&grid, &back_up(&grid));
     database.sql("TRUNCATE millgrid_tasks");
     grid.shell("millgrid accounting load").ok();
     assert_eq!(database.sql(task_sums), sums);
@@ -132,6 +132,35 @@ fn costs_add_up_for_every_kind_of_job_also_after_a_restore_and_beside_another_gr
     let other = start(&database, "");
     finish_job(&*other, "of another grid with the same name");
     database.wait_for("SELECT count(*) FROM millgrid_jobs WHERE job = 1", "2");
+}
+
+#[test]
+fn a_restore_keeps_what_was_recorded_after_the_backup() {
+    let Some(database) = Postgres::create("UTF8") else {
+        return;
+    };
+    let grid = start(&database, "");
+    grid.shell("millgrid pool create cpu --min 1 --max 1 --cpus 1 --boot 1s --price dev=3600")
+        .ok();
+    grid.shell("millgrid submit --wait -- true").ok();
+    let backup = back_up(&grid);
+
+    let retry = "millgrid retry 1 --wait";
+    let attempts = "SELECT attempts FROM millgrid_jobs";
+    grid.shell(retry).ok();
+    database.wait_for(attempts, "2");
+    let cost = database.sql("SELECT cost FROM millgrid_jobs");
+
+    // The restored grid knows only the first attempt.
+    restore(&grid, &backup);
+    grid.shell("millgrid accounting load").ok();
+    assert_eq!(database.sql(attempts), "2");
+    assert_eq!(database.sql("SELECT cost FROM millgrid_jobs"), cost);
+
+    grid.shell(retry).ok();
+    database.wait_for(attempts, "3");
+    let added_up = format!("SELECT cost > {cost}, lost_usage ->> 'attempts' FROM millgrid_jobs");
+    assert_eq!(database.sql(&added_up), "t|1");
 }
 
 #[test]
@@ -326,15 +355,20 @@ fn finish_job(grid: &impl CommandLine, name: &str) -> u64 {
     id
 }
 
-/// Replaces the cluster by one that is restored from a new backup.
-fn restore(grid: &Grid) {
-    let backup = grid.shell("millgrid cluster backup now").ok().stdout;
+/// Makes a backup, and returns its address.
+fn back_up(grid: &Grid) -> String {
+    let printed = grid.shell("millgrid cluster backup now").ok().stdout;
+    printed.trim().to_owned()
+}
+
+/// Replaces the cluster by one that is restored from a backup.
+fn restore(grid: &Grid, backup: &str) {
     COORDINATORS
         .iter()
         .for_each(|name| drop(grid.dev("lose", &[name]).ok()));
     let mut command = e2e::bare("millgrid-coordinator");
     command
-        .args(["restore", "--from", backup.trim(), "--config"])
+        .args(["restore", "--from", backup, "--config"])
         .arg(grid.state().join("config/c1.toml"));
     for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
         command.env(variable, grid.variable(variable));

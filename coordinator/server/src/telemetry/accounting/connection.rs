@@ -1,6 +1,6 @@
 //! One connection to the accounting database. Every wait has a timeout.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::Value;
 use tokio::{
@@ -8,9 +8,13 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tokio_postgres::{Client, error::SqlState, types::Type};
-use tracing::info;
+use tracing::{info, warn};
 
-use super::{DatabaseError, tables::Table, tls};
+use super::{
+    DatabaseError,
+    tables::{INHERITED, LostUsage, Table},
+    tls,
+};
 use crate::{config::Accounting, secrets::Secrets};
 
 /// The timeout for reaching one of the server's addresses, unless the URL sets one.
@@ -27,6 +31,8 @@ pub struct Connection {
     client: Client,
     driver: AbortHandle,
     opened: Instant,
+    /// The tables of an older release that this user may not alter.
+    outdated: BTreeSet<&'static str>,
 }
 
 impl Connection {
@@ -52,6 +58,7 @@ impl Connection {
             client,
             driver: tokio::spawn(driver).abort_handle(),
             opened: Instant::now(),
+            outdated: BTreeSet::new(),
         };
         within_timeout(connection.client.batch_execute(SET_TIMEOUTS))
             .await?
@@ -65,9 +72,8 @@ impl Connection {
     }
 
     /// Writes all rows or none. The table is created only if it is missing, so an existing one needs no right to create it.
-    pub async fn upsert(&self, table: &Table, rows: &[Value]) -> Result<(), DatabaseError> {
-        let rows = serde_json::to_string(rows).expect("JSON values can be serialized");
-        match self.insert(table, &rows).await {
+    pub async fn upsert(&mut self, table: &Table, rows: &[Value]) -> Result<(), DatabaseError> {
+        match self.insert(table, rows).await {
             Err(DatabaseError::Write { error, .. })
                 if error.code() == Some(&SqlState::UNDEFINED_TABLE) =>
             {
@@ -81,20 +87,65 @@ impl Connection {
                     table = table.name,
                     "created an accounting table; `millgrid accounting load` adds earlier jobs"
                 );
-                self.insert(table, &rows).await
+                self.insert(table, rows).await
             }
             outcome => outcome,
         }
     }
 
-    async fn insert(&self, table: &Table, rows: &str) -> Result<(), DatabaseError> {
-        let statement = table.upsert_statement();
-        let inserted = within_timeout(
-            self.client
-                .execute_typed(&statement, &[(&rows, Type::TEXT)]),
-        )
-        .await?;
-        inserted.map(drop).map_err(|error| DatabaseError::Write {
+    async fn insert(&mut self, table: &Table, rows: &[Value]) -> Result<(), DatabaseError> {
+        let is_restored = rows.iter().any(|row| row.get(INHERITED).is_some());
+        let rows = serde_json::to_string(rows).expect("JSON values can be serialized");
+
+        let lost_usage = if is_restored && !self.outdated.contains(table.name) {
+            self.take_over(table, &rows).await?
+        } else {
+            LostUsage::Ignored
+        };
+        self.execute(table, &table.upsert_statement(lost_usage), &rows)
+            .await
+    }
+
+    /// Takes over the rows that a lost cluster wrote, and adds the column for that to a table which lacks it.
+    async fn take_over(&mut self, table: &Table, rows: &str) -> Result<LostUsage, DatabaseError> {
+        let statement = table.takeover_statement();
+        match self.execute(table, &statement, rows).await {
+            Err(DatabaseError::Write { error, .. })
+                if error.code() == Some(&SqlState::UNDEFINED_COLUMN) => {}
+            outcome => return outcome.map(|()| LostUsage::Added),
+        }
+
+        let upgrade = table.upgrade_statement();
+        let upgraded = within_timeout(self.client.batch_execute(&upgrade)).await?;
+        match upgraded {
+            Ok(()) => {
+                self.execute(table, &statement, rows).await?;
+                Ok(LostUsage::Added)
+            }
+            Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+                warn!(
+                    "accounting can't add up what a job used before and after the restore; as the table's owner, run `{upgrade}`"
+                );
+                self.outdated.insert(table.name);
+                Ok(LostUsage::Ignored)
+            }
+            Err(error) => Err(DatabaseError::Write {
+                table: table.name,
+                error,
+            }),
+        }
+    }
+
+    /// Runs a statement whose one parameter is the JSON array `rows`.
+    async fn execute(
+        &self,
+        table: &Table,
+        statement: &str,
+        rows: &str,
+    ) -> Result<(), DatabaseError> {
+        let executed =
+            within_timeout(self.client.execute_typed(statement, &[(&rows, Type::TEXT)])).await?;
+        executed.map(drop).map_err(|error| DatabaseError::Write {
             table: table.name,
             error,
         })

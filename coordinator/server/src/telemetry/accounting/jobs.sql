@@ -35,6 +35,7 @@ CREATE TABLE IF NOT EXISTS millgrid_jobs (
   requested_cpu_seconds numeric NOT NULL,      -- run time x CPUs, like Slurm's CPUTime
   requested_gpu_seconds numeric NOT NULL,      -- run time x GPUs
   max_memory_mib        bigint NOT NULL,
+  lost_usage            jsonb,                 -- the part of these sums that the grid lost in a restore
   -- The row's version, so that a late write can't replace a newer one:
   cluster_id            text NOT NULL,
   log_index             bigint NOT NULL,

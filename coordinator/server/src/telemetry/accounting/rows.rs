@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use proto::v1::{Job, Task};
+use scheduler::Inherited;
 use serde_json::{Value, json};
 
+use super::tables::INHERITED;
 use crate::telemetry::{
     events::detail::{cause, time, word},
     outbox::End,
 };
 
-/// The row of a job or a task, as an object with one field for each column.
+/// The row of a job or a task, as an object with one field for each column. A restored grid adds [`INHERITED`].
 pub fn row(grid: &str, cluster_id: &str, end: &End) -> Value {
     let End {
         job,
@@ -68,6 +70,9 @@ pub fn row(grid: &str, cluster_id: &str, end: &End) -> Value {
     ] {
         row[column] = value;
     }
+    if let Some(inherited) = &end.inherited {
+        row[INHERITED] = inherited_usage(inherited);
+    }
     // PostgreSQL can't store NUL in any encoding.
     escape(&mut row, |character| character == '\0');
     row
@@ -106,6 +111,18 @@ fn task_outcome(task: &Task) -> Value {
         "worker": (!task.worker.is_empty()).then_some(&task.worker),
         "start_time": time(task.start_time),
         "end_time": time(task.end_time),
+    })
+}
+
+/// The values that the summed columns had at the restore.
+fn inherited_usage(Inherited { totals, cost_nanos }: &Inherited) -> Value {
+    json!({
+        "cost": format!("{cost_nanos}e-9"),
+        "attempts": totals.attempts,
+        "seconds": seconds(totals.seconds),
+        "cpu_seconds": seconds(totals.cpu_seconds),
+        "requested_cpu_seconds": seconds(totals.requested_cpu_seconds),
+        "requested_gpu_seconds": seconds(totals.requested_gpu_seconds),
     })
 }
 

@@ -28,6 +28,7 @@ CREATE TABLE IF NOT EXISTS millgrid_tasks (
   requested_cpu_seconds numeric NOT NULL,
   requested_gpu_seconds numeric NOT NULL,
   max_memory_mib        bigint NOT NULL,
+  lost_usage            jsonb,                 -- the part of these sums that the grid lost in a restore
   -- The row's version:
   cluster_id            text NOT NULL,
   log_index             bigint NOT NULL,
