@@ -18,7 +18,7 @@ const unfinished = (targets: Target[]) => having(targets, (state) => !hasEnded(s
 /** Of a job that is still running, only failed and skipped tasks are worth a retry. */
 const retriable = (targets: Target[]) =>
   having(targets, hasEnded).filter(
-    ({ job, tasks }) => tasks ?? (jobHasEnded(job) || total(job.tasks, ["failed", "skipped"])),
+    ({ job, tasks }) => !job.retryObstacle && (tasks ?? (jobHasEnded(job) || total(job.tasks, ["failed", "skipped"]))),
   );
 
 const ACTIONS = [

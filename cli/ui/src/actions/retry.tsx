@@ -3,16 +3,29 @@
 import { type Job, JobService, TaskState } from "@proto/jobs_pb";
 import { Cause } from "@proto/spec_pb";
 import { useState } from "preact/hooks";
-import { memoryOption, seconds, span } from "../format";
+import { counted, memoryOption, seconds, span } from "../format";
 import { call } from "../grid/calls";
-import { GridError } from "../grid/errors";
+import { Code, GridError } from "../grid/errors";
 import { useQuery } from "../grid/query";
 import { Select, Toggle } from "../parts/fields";
+import type { State } from "../states";
 import { Confirm } from "./confirm";
 import { describe, type DialogProps, having, ranges, selector, steps, type Target } from "./targets";
 
 /** An older grid would drop a retry's time limit. */
 const TIME_LIMIT_RULES = 9;
+
+/** An older grid would drop a retry's states, and keeps no superseded results. */
+const STATES_RULES = 10;
+
+/** The choices of tasks, each named like its option on the command line. */
+const CHOICES: Record<string, { label: string; states: State[] }> = {
+  failed: { label: "Only failed tasks", states: ["failed"] },
+  skipped: { label: "Only skipped tasks", states: ["skipped"] },
+  unfinished: { label: "Failed, cancelled and skipped tasks", states: ["failed", "cancelled", "skipped"] },
+};
+
+const UNFINISHED = [TaskState.FAILED, TaskState.CANCELLED, TaskState.SKIPPED];
 
 interface Limit {
   label: string;
@@ -73,29 +86,48 @@ function useLimit(limit: Limit, targets: Target[]) {
   return { text, value, field };
 }
 
+/** Narrows targets to the tasks of a choice; any other name stands for all tasks. */
+function withTasksOf(choice: string, targets: Target[]): Target[] {
+  const states = CHOICES[choice]?.states;
+  return states ? having(targets, (state) => states.includes(state)) : targets;
+}
+
+/** The choices that select any task. The first is the default, which includes what `--max-failures` cancelled. */
+function offeredChoices(targets: Target[], rules: number): string[] {
+  const simple = ["failed", "skipped"].filter((choice) => withTasksOf(choice, targets).length > 0);
+  const cancelled = having(targets, (state) => state === "cancelled");
+  if (rules < STATES_RULES || (cancelled.length === 0 && simple.length < 2)) return simple;
+
+  const wasStopped = cancelled.some(({ job }) => job.spec?.maxFailures);
+  return wasStopped ? ["unfinished", ...simple] : [...simple, "unfinished"];
+}
+
 export function Retry({ targets: all, onClose }: DialogProps) {
-  const inState = (wanted: string) => having(all, (state) => state === wanted);
-  const offered = ["failed", "skipped"].filter((state) => inState(state).length > 0);
-  const [only, setOnly] = useState(offered[0] ?? "");
+  const history = useQuery(JobService.method.getHistory, {}, { every: 60 });
+  const rules = history.data?.rulesVersion ?? 0;
+  const offered = offeredChoices(all, rules);
+  const [chosen, setChosen] = useState<string>();
+  const only = chosen ?? offered[0] ?? "";
   const [dependents, setDependents] = useState(false);
   const memory = useLimit(MEMORY, all);
   const newTime = useLimit(TIME, all);
-  const history = useQuery(JobService.method.getHistory, {}, { every: 60 });
-  const time = (history.data?.rulesVersion ?? 0) >= TIME_LIMIT_RULES ? newTime : undefined;
+  const time = rules >= TIME_LIMIT_RULES ? newTime : undefined;
   // A skipped job can be retried only after the jobs that it depends on, which have lower ids.
-  const targets = (only ? inState(only) : all).toSorted((one, other) => Number(one.job.id - other.job.id));
+  const targets = withTasksOf(only, all).toSorted((one, other) => Number(one.job.id - other.job.id));
+  const rerunsSuccesses = !only && having(all, (state) => state === "succeeded").length > 0;
   const limits = {
     resources: memory.value ? { memoryMib: memory.value } : undefined,
     timeLimit: time?.value ? { seconds: time.value } : undefined,
   };
 
-  const skipped = new Set<bigint>();
+  const retried: Job[] = [];
   const retries = steps(targets, async (jobId, target) => {
-    const request = { jobId, ranges: ranges(target), failedOnly: only === "failed", ...limits };
+    const states = only === "unfinished" ? UNFINISHED : [];
+    const request = { jobId, ranges: ranges(target), failedOnly: only === "failed", states, ...limits };
     const job = await (only === "skipped" && !target.tasks
       ? retrySkipped(jobId, limits)
       : call(JobService.method.retryJob, request));
-    for (const id of job.skippedDependents) skipped.add(id);
+    retried.push(job);
   });
 
   const options = [
@@ -109,18 +141,24 @@ export function Retry({ targets: all, onClose }: DialogProps) {
       title={`Retry ${describe(targets)}?`}
       verb={`Retry ${describe(targets)}`}
       words={["retry", ...targets.map(selector), ...options.flat()]}
-      steps={dependents ? [...retries, { name: "Dependent jobs", run: () => retryDependents(skipped) }] : retries}
+      steps={dependents ? [...retries, { name: "Dependent jobs", run: () => retryDependents(retried) }] : retries}
       onClose={onClose}
     >
       <Select
         label="Tasks to run again"
         value={only}
         options={[
-          ...offered.map((state): [string, string] => [state, `Only ${state} tasks`]),
+          ...offered.map((choice): [string, string] => [choice, CHOICES[choice]?.label ?? choice]),
           ["", "All finished tasks, including those that succeeded"],
         ]}
-        onChange={setOnly}
+        onChange={setChosen}
       />
+      {rerunsSuccesses && rules >= STATES_RULES && (
+        <p>
+          Tasks that succeeded run again. Their results stay available with <code>millgrid job fetch --revision</code>.
+          To update the jobs that have used those results, add <code>--dependents=all</code> to the command below.
+        </p>
+      )}
       {memory.field}
       {time?.field}
       <Toggle label="Also skipped dependent jobs" checked={dependents} onChange={setDependents} />
@@ -135,19 +173,39 @@ export function Retry({ targets: all, onClose }: DialogProps) {
 }
 
 /** Goes on after a refusal: a job may also wait for another one that has failed. */
-async function retryDependents(skipped: Set<bigint>): Promise<void> {
-  let refusal: GridError | undefined;
+async function retryDependents(retried: Job[]): Promise<void> {
+  const skipped = new Set(retried.flatMap((job) => job.skippedDependents));
+  const problems = retried.flatMap(unreachableDependents);
   while (skipped.size > 0) {
     const lowest = [...skipped].reduce((one, other) => (one < other ? one : other));
     skipped.delete(lowest);
     try {
-      for (const id of (await retrySkipped(lowest)).skippedDependents) skipped.add(id);
+      const job = await retrySkipped(lowest);
+      for (const id of job.skippedDependents) skipped.add(id);
+      problems.push(...unreachableDependents(job));
     } catch (error) {
       if (GridError.from(error).transient) throw error;
-      refusal ??= GridError.from(error);
+      problems.push(GridError.from(error));
     }
   }
-  if (refusal) throw refusal;
+  if (problems[0]) throw problems[0];
+}
+
+/** The reasons why dependents of a retried job are left out. */
+function unreachableDependents({ id, dependents }: Job): GridError[] {
+  const reasons: [string, string][] = [];
+  if (dependents?.archivedUnsuccessful.length) {
+    const ids = dependents.archivedUnsuccessful.join(", ");
+    reasons.push([`dependents of job ${id} have moved to the history (${ids})`, "submit them again"]);
+  }
+  if (dependents?.truncated) {
+    reasons.push([`job ${id} has too many dependents to follow`, "run `millgrid retry --state skipped --skipped`"]);
+  }
+  if (dependents?.ofOtherOwners) {
+    const jobs = counted(dependents.ofOtherOwners, "dependent job");
+    reasons.push([`job ${id} has ${jobs} of other users`, "their owners can retry them"]);
+  }
+  return reasons.map(([message, hint]) => new GridError(Code.unknown, message, hint));
 }
 
 /** Retries a job's skipped tasks, page by page. The first call sets the limits. */
