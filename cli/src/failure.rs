@@ -263,7 +263,9 @@ impl Failure {
     /// The failure's own hint, or else the one for its kind: no error is reported without a next step.
     fn way_out(&self, verb: &str) -> String {
         let specific = some(self.hint_text()).unwrap_or(match ErrorReason::parse(self.reason()) {
-            Some(ErrorReason::JobEnded) => "`millgrid retry JOB` runs a finished job again",
+            Some(ErrorReason::JobEnded) => {
+                "`millgrid retry JOB` runs a finished job again, unless it has moved to the history"
+            }
             Some(ErrorReason::NothingToRetry | ErrorReason::TaskNotFound) => {
                 "`millgrid show JOB --tasks` lists its tasks and their states"
             }

@@ -1,15 +1,18 @@
 //! `millgrid retry`
 
+mod dependents;
+mod notes;
+mod send;
+
 use std::{
-    collections::BTreeSet,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use proto::v1::{
-    IndexRange, Job, JobChange, JobState, ListTasksRequest, Resources, RetryJobRequest, TaskState,
-};
+use proto::v1::{IndexRange, Job, JobChange, JobState, Resources, RetryJobRequest, TaskState};
 
+use self::dependents::{DependentScope, Retries};
+use super::{job::fetch, wait};
 use crate::{
     connection::context::{self, Context},
     failure::Failure,
@@ -23,16 +26,18 @@ use crate::{
         image,
     },
     tracking::targets::Targets,
-    view::{counted, output, some},
+    view::some,
 };
 
 /// Arguments of retry.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
   millgrid retry 42 --failed          # run the failed tasks again
+  millgrid retry 42 --unfinished      # and the cancelled and skipped ones
   millgrid retry 42.7 --mem 16G
   millgrid retry 42 --failed --ship . # with the code as it is now
   millgrid retry 42 --failed --time 2h --env DEBUG=1 --dependents
+  millgrid retry 42 --ship . --dependents=all
   millgrid retry -l team=ml --failed --yes")]
 pub struct Args {
     #[command(flatten)]
@@ -43,9 +48,18 @@ pub struct Args {
     /// Only tasks that were skipped; they wait for their dependencies again
     #[arg(long, conflicts_with = "failed")]
     skipped: bool,
-    /// Also retry the skipped tasks of all jobs that depend on these, with their own settings
+    /// Only tasks that haven't succeeded: failed, cancelled and skipped ones
+    #[arg(long, conflicts_with_all = ["failed", "skipped"])]
+    unfinished: bool,
+    /// Also retry the jobs that depend on these, with their own settings: their skipped tasks, or with `=all` also those that succeeded
+    #[arg(long, value_enum, value_name = "WHICH", num_args = 0..=1, require_equals = true, default_missing_value = "skipped")]
+    dependents: Option<DependentScope>,
+    /// Wait until the retried jobs end, and exit with their result
     #[arg(long)]
-    dependents: bool,
+    wait: bool,
+    /// Like --wait, and then download the outputs into this directory; each of several jobs gets DIR/ID
+    #[arg(long, value_name = "DIR")]
+    fetch: Option<PathBuf>,
     /// New number of CPUs per task
     #[arg(long, value_parser = resources::cpu_milli, value_name = "N", allow_hyphen_values = true)]
     cpus: Option<u64>,
@@ -72,194 +86,176 @@ pub struct Args {
     env: Vec<Variable>,
 }
 
-/// Gives ended tasks new attempts.
+impl Args {
+    /// Whether `--wait` is given, or implied by `--fetch`.
+    fn waits(&self) -> bool {
+        self.wait || self.fetch.is_some()
+    }
+
+    /// The states of the jobs that filters select, unless they name states themselves.
+    fn job_states(&self) -> &'static [JobState] {
+        if self.unfinished {
+            &[JobState::Failed, JobState::Cancelled, JobState::Skipped]
+        } else if self.skipped {
+            &[JobState::Skipped]
+        } else {
+            &[JobState::Failed]
+        }
+    }
+
+    /// The `states` of a request. `--failed` has a field of its own, which grids of every release know.
+    fn task_states(&self) -> &'static [TaskState] {
+        if self.unfinished {
+            &[TaskState::Failed, TaskState::Cancelled, TaskState::Skipped]
+        } else if self.skipped {
+            &[TaskState::Skipped]
+        } else {
+            &[]
+        }
+    }
+
+    fn resources(&self) -> Option<Resources> {
+        let is_changed = self.cpus.is_some()
+            || self.mem.is_some()
+            || self.gpus.is_some()
+            || self.scratch.is_some();
+
+        is_changed.then(|| Resources {
+            cpu_milli: self.cpus.unwrap_or_default(),
+            memory_mib: self.mem.unwrap_or_default(),
+            gpus: self.gpus.unwrap_or_default(),
+            scratch_gib: self.scratch.unwrap_or_default(),
+        })
+    }
+
+    /// The request for a job that the command line names.
+    fn request(&self, job_id: u64, ranges: Vec<IndexRange>, change: JobChange) -> RetryJobRequest {
+        RetryJobRequest {
+            job_id,
+            ranges,
+            failed_only: self.failed,
+            states: self.task_states().iter().copied().map(i32::from).collect(),
+            resources: self.resources(),
+            time_limit: self.time.map(duration::proto_duration),
+            change: some(change),
+            ..RetryJobRequest::default()
+        }
+    }
+}
+
+/// Gives ended tasks new attempts, and waits for them if asked to. Returns the exit code.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let grid = context.grid()?;
-    let changed =
-        args.cpus.is_some() || args.mem.is_some() || args.gpus.is_some() || args.scratch.is_some();
-    let resources = changed.then(|| Resources {
-        cpu_milli: args.cpus.unwrap_or_default(),
-        memory_mib: args.mem.unwrap_or_default(),
-        gpus: args.gpus.unwrap_or_default(),
-        scratch_gib: args.scratch.unwrap_or_default(),
-    });
-    let state = if args.skipped {
-        JobState::Skipped
-    } else {
-        JobState::Failed
-    };
+    let mut retries = Retries::begin(args.dependents, &grid, context).await?;
+
     let mut chosen = args
         .targets
-        .choose("retry", &[state], &grid, context)
+        .choose("retry", args.job_states(), &grid, context)
         .await?;
-    // A skipped job can be retried only after what it depends on, which has a lower number.
+    // A job can be retried only after what it depends on, which has a lower number.
     chosen.jobs.sort_by_key(|(id, _)| *id);
-    let mut skipped = BTreeSet::new();
+    // A program gets the jobs only once, when they have ended.
+    chosen.shows_jobs = !args.waits();
+    check_fetch(&args, &chosen.jobs, &grid).await?;
+
     let mut project = args.ship.as_deref().map(NewProject::new);
     let retry = async |job_id, ranges| {
+        retries.retry_dependents_below(job_id).await?;
+
         let before = context::job(&grid, job_id).await?;
         let spec = before.spec.clone().unwrap_or_default();
         let mut change = JobChange {
             image: args.image.clone().unwrap_or_default(),
             ..change::variables(args.env.clone(), &spec)?
         };
+        for warning in change::variable_warnings(&change, &spec) {
+            context.note(&warning);
+        }
         if let Some(project) = &mut project {
             project.add_to(&mut change, &spec, &grid, context).await?;
         }
-        let request = RetryJobRequest {
-            request_id: String::new(),
-            job_id,
-            ranges,
-            failed_only: args.failed,
-            resources,
-            time_limit: args.time.map(duration::proto_duration),
-            change: some(change),
-        };
-        let job = if args.skipped {
-            retry_skipped(request, &grid).await?
-        } else {
-            grid.jobs().retry(request).await?
-        };
-        context.done(&summary(&job));
+
+        let request = args.request(job_id, ranges, change);
+        let job = retries.retry_named(&before, request).await?;
         if project.is_none() {
-            note_project(&before, context);
+            notes::project(&before, context);
         }
-        skipped.remove(&job_id);
-        skipped.extend(job.skipped_dependents.iter().copied());
+        if args.failed {
+            notes::left_cancelled(&before, context);
+        }
         Ok(job)
     };
-    let mut code = chosen.change(context, retry).await?;
-    if args.time.is_none() {
+    let refusal_code = chosen.change(context, retry).await?;
+
+    if args.time.is_none() && !args.waits() {
         context.note_timeout(Duration::ZERO);
     }
-    while args.dependents
-        && let Some(job_id) = skipped.pop_first()
-    {
-        match retry_skipped(
-            RetryJobRequest {
-                job_id,
-                ..RetryJobRequest::default()
-            },
-            &grid,
-        )
-        .await
-        {
-            Ok(job) => {
-                context.done(&summary(&job));
-                note_project(&context::job(&grid, job_id).await?, context);
-                skipped.extend(job.skipped_dependents);
-            }
-            // It may also wait for another job that has failed.
-            Err(failure) if failure.is_refusal() => {
-                failure.report(output::is_json(context.output.asked()), "millgrid retry");
-                code = code.max(failure.exit_code());
-            }
-            Err(failure) => return Err(failure),
-        }
+    retries.retry_dependents_below(u64::MAX).await?;
+    retries.tell_what_is_left();
+
+    let refusal_code = refusal_code.max(retries.refusal_code());
+    if !args.waits() || retries.retried().is_empty() {
+        return Ok(refusal_code);
     }
-    if !skipped.is_empty() {
-        let numbers: Vec<String> = skipped.iter().map(u64::to_string).collect();
-        let jobs = counted(numbers.len() as u64, "dependent job");
-        let numbers = numbers.join(" ");
-        context.note(&format!("tasks of {jobs} stay skipped; to run them too:"));
-        context.note(&format!("  millgrid retry {numbers} --skipped"));
-    }
-    Ok(code)
+
+    let exit_code = wait_and_fetch(&retries, args.fetch.as_deref(), &grid, context).await?;
+    Ok(if exit_code == 0 {
+        refusal_code
+    } else {
+        exit_code
+    })
 }
 
-/// Says that a retry doesn't see the changes to the project on this machine.
-fn note_project(job: &Job, context: &Context) {
-    if job
-        .spec
-        .as_ref()
-        .is_none_or(|spec| spec.project().is_none())
-    {
-        return;
-    }
-    let replaced = job
-        .revisions
-        .windows(2)
-        .rfind(|pair| pair[0].project_hash != pair[1].project_hash);
-    let when = replaced.map_or("first submitted".to_owned(), |pair| {
-        format!("sent for revision {}", pair[1].number)
-    });
-    context.note(&format!(
-        "job {} runs its project as {when}; `--ship DIR` replaces it",
-        job.id
-    ));
-}
-
-/// A summary of the tasks that will run, and of the unfinished tasks that won't.
-fn summary(job: &Job) -> String {
-    let tasks = job.tasks.unwrap_or_default();
-    let others = [
-        (tasks.waiting, "waiting"),
-        (tasks.skipped, "still skipped"),
-        (tasks.cancelled, "still cancelled"),
-    ];
-    let others = others
-        .iter()
-        .filter(|(count, _)| *count > 0)
-        .map(|(count, state)| format!(", {count} {state}"));
-    format!(
-        "job {}: {} of {} tasks queued{}",
-        job.id,
-        tasks.queued,
-        job.task_count,
-        others.collect::<String>()
-    )
-}
-
-/// Retries the skipped ones among the tasks of a request, page by page.
-async fn retry_skipped(mut request: RetryJobRequest, grid: &client::Grid) -> Result<Job, Failure> {
-    let job_id = request.job_id;
-    let job = context::job(grid, job_id).await?;
-    if job.tasks.unwrap_or_default().skipped == job.task_count {
-        return Ok(grid.jobs().retry(request).await?);
-    }
-    let ranges = request.ranges.clone();
-    let states = vec![TaskState::Skipped.into()];
-    let mut list = ListTasksRequest {
-        job_id,
-        ranges,
-        states,
-        ..ListTasksRequest::default()
+/// Refuses `--fetch` before any retry if there will be nothing to download, or no place for it.
+async fn check_fetch(
+    args: &Args,
+    jobs: &[(u64, Vec<IndexRange>)],
+    grid: &client::Grid,
+) -> Result<(), Failure> {
+    let Some(to) = &args.fetch else {
+        return Ok(());
     };
-    let mut retried = None;
-    loop {
-        let page = grid.jobs().list_tasks(list.clone()).await?;
-        let runs = page
-            .tasks
-            .chunk_by(|one, next| one.index.checked_add(1) == Some(next.index));
-        let ranges: Vec<_> = runs
-            .map(|run| IndexRange {
-                first: run[0].index,
-                last: run[run.len() - 1].index,
-                step: 1,
-            })
-            .collect();
-        // No ranges would mean all tasks.
-        if !ranges.is_empty() {
-            retried = Some(
-                grid.jobs()
-                    .retry(RetryJobRequest {
-                        ranges,
-                        ..request.clone()
-                    })
-                    .await?,
-            );
-            // The new settings are the job's now; repeating them would add revisions.
-            request = RetryJobRequest {
-                job_id,
-                ..RetryJobRequest::default()
-            };
-        }
-        if page.next_page_token.is_empty() {
-            let hint = format!("see its tasks with `millgrid show {job_id} --tasks`");
-            return retried.ok_or_else(|| {
-                Failure::conflict(format!("job {job_id} has no skipped task to retry")).hint(hint)
-            });
-        }
-        list.page_token = page.next_page_token;
+    fetch::check_directory(to)?;
+    if args.dependents.is_some() || jobs.is_empty() {
+        return Ok(());
     }
+
+    for (id, _) in jobs {
+        if has_outputs(&context::job(grid, *id).await?) {
+            return Ok(());
+        }
+    }
+    Err(Failure::usage("fetch", "there are no outputs to download")
+        .hint("a retry can't add `--out`; use `--wait`, or submit the job again"))
+}
+
+/// Waits for the retried jobs or tasks, and downloads their outputs. The grid has answered the retries, so every read
+/// sees the new run.
+async fn wait_and_fetch(
+    retries: &Retries<'_>,
+    to: Option<&Path>,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<u8, Failure> {
+    let retried = retries.retried();
+    let mut exit_code = wait::run(wait::Args::for_tasks(retried.clone()), context).await?;
+    let Some(to) = to else {
+        return Ok(exit_code);
+    };
+
+    for id in retried.keys() {
+        let directory = if retried.len() == 1 {
+            to.to_owned()
+        } else {
+            to.join(id.to_string())
+        };
+        let ended = context::job(grid, *id).await?;
+        exit_code = fetch::at_end(Some(&directory), &ended, exit_code, context).await?;
+    }
+    Ok(exit_code)
+}
+
+fn has_outputs(job: &Job) -> bool {
+    let spec = job.spec.as_ref();
+    spec.is_some_and(|spec| !spec.outputs.is_empty())
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use proto::v1::{Cause, Job, ListTasksRequest, Task, WatchJobsRequest, WatchJobsResponse};
+use proto::v1::{
+    Cause, IndexRange, Job, ListTasksRequest, Task, WatchJobsRequest, WatchJobsResponse,
+};
 
 use crate::{
     connection::context::{self, Context},
@@ -47,12 +49,17 @@ pub struct Args {
 impl Args {
     /// Arguments that wait for all of these jobs.
     pub fn for_all(jobs: impl Iterator<Item = u64>) -> Self {
-        let selector = |id| Selector {
+        Self::for_tasks(jobs.map(|id| (id, Vec::new())))
+    }
+
+    /// Arguments that wait for some tasks of each job, or for the whole job if none are named.
+    pub fn for_tasks(jobs: impl IntoIterator<Item = (u64, Vec<IndexRange>)>) -> Self {
+        let selector = |(id, tasks)| Selector {
             job: JobRef::Id(id),
-            tasks: Vec::new(),
+            tasks,
         };
         Self {
-            selectors: jobs.map(selector).collect(),
+            selectors: jobs.into_iter().map(selector).collect(),
             any: false,
             any_outcome: false,
         }

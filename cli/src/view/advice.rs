@@ -115,6 +115,12 @@ impl Advice {
                 command: option.to_owned(),
             };
         }
+        if was_stopped_by_max_failures(job) {
+            return Self {
+                finding: format!("{finding}; to retry with more:"),
+                command: format!("millgrid retry {id} --unfinished {option}"),
+            };
+        }
         // Tasks that failed for another cause are left out, if the group names all of its own.
         let is_part = job.nodes == 0 && group.count < job.tasks.unwrap_or_default().failed;
         let tasks = match is_part && group.indexes.len() as u64 == group.count {
@@ -131,6 +137,23 @@ impl Advice {
     }
 }
 
+/// The command that runs the rest of a failed job; `None` if the grid would refuse it.
+pub fn retry_command(job: &Job) -> Option<String> {
+    let which = if was_stopped_by_max_failures(job) {
+        "--unfinished"
+    } else {
+        "--failed"
+    };
+
+    (!is_final(job)).then(|| format!("millgrid retry {} {which}", job.id))
+}
+
+/// Whether a job has cancelled tasks that its limit of failures may have stopped.
+pub fn was_stopped_by_max_failures(job: &Job) -> bool {
+    let has_limit = job.spec.as_ref().is_some_and(|spec| spec.max_failures > 0);
+    has_limit && job.tasks.unwrap_or_default().cancelled > 0
+}
+
 /// The revision that a task ran with, unless the job's spec describes it.
 fn earlier_revision<'j>(job: &'j Job, task: &Task) -> Option<&'j Revision> {
     job.revisions
@@ -142,7 +165,35 @@ fn earlier_revision<'j>(job: &'j Job, task: &Task) -> Option<&'j Revision> {
 
 /// Whether the grid refuses to run the job's tasks again.
 fn is_final(job: &Job) -> bool {
-    job.spec
-        .as_ref()
-        .is_some_and(|spec| spec.at_most_once || spec.takes_input)
+    let spec = job.spec.as_ref();
+    !job.retry_obstacle.is_empty() || spec.is_some_and(|spec| spec.at_most_once || spec.takes_input)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::examples;
+
+    #[test]
+    fn a_retry_is_advised_only_where_it_works_and_leaves_no_task_behind() {
+        let mut job = examples::failed_array();
+        assert_eq!(
+            retry_command(&job).as_deref(),
+            Some("millgrid retry 42 --failed")
+        );
+
+        job.spec.get_or_insert_default().max_failures = 3;
+        job.tasks.get_or_insert_default().cancelled = 2;
+        assert_eq!(
+            retry_command(&job).as_deref(),
+            Some("millgrid retry 42 --unfinished")
+        );
+        let advice = Advice::retry(&job, &job.failures[0], "it was slow", "--time 2h");
+        assert_eq!(advice.command, "millgrid retry 42 --unfinished --time 2h");
+
+        job.retry_obstacle = "job 42 has moved to the history".to_owned();
+        assert_eq!(retry_command(&job), None);
+        let advice = Advice::retry(&job, &job.failures[0], "it was slow", "--time 2h");
+        assert_eq!(advice.command, "--time 2h");
+    }
 }

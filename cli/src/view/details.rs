@@ -6,7 +6,7 @@ use proto::v1::{Cause, FailureGroup, Job, JobState, TaskUsage};
 use unicode_truncate::UnicodeTruncateStr;
 
 use super::{
-    advice::Advice,
+    advice::{self, Advice},
     job, or_dash,
     rows::Failures,
     usage::{self, Usage},
@@ -84,14 +84,11 @@ impl JobDetails {
             lines.extend(hanging("            ", command, columns));
         }
         if job.state() == JobState::Failed {
-            lines.extend(hanging(
-                "  next      ",
-                &format!(
-                    "`millgrid explain {0}`, `millgrid retry {0} --failed`",
-                    job.id
-                ),
-                columns,
-            ));
+            let mut next = format!("`millgrid explain {}`", job.id);
+            if let Some(retry) = advice::retry_command(job) {
+                next += &format!(", `{retry}`");
+            }
+            lines.extend(hanging("  next      ", &next, columns));
         }
         lines
     }

@@ -120,6 +120,50 @@ fn a_retry_takes_more_time_and_variables_and_its_dependents_follow() {
 }
 
 #[test]
+fn a_sweep_that_max_failures_stopped_is_resumed_and_awaited() {
+    let grid = Grid::shared();
+    let shell = shell_of(&grid, "rerun-dan");
+    let limits = "--array 0-2 --max-running 1 --max-failures 1";
+    let submit = format!("millgrid submit --wait {limits} --env CODE=3 -- sh -c 'exit $CODE'");
+    let id = shell(&submit).exits(3).id();
+
+    let advice = format!("millgrid retry {id} --unfinished");
+    let shown = shell(&format!("millgrid show {id}")).ok().stdout;
+    assert!(shown.contains(&advice), "{shown}");
+
+    // The exit code is that of the new run.
+    shell(&format!("{advice} --env CODE=4 --wait")).exits(4);
+    shell(&format!("{advice} --env CODE=0 --wait")).ok();
+    assert_eq!(grid.job(id)["tasks"]["succeeded"], 3);
+}
+
+#[test]
+fn dependents_that_succeeded_are_named_or_run_again() {
+    let grid = Grid::shared();
+    let shell = shell_of(&grid, "rerun-eve");
+    let task = "--out n -- sh -c 'echo {attempt} > n'";
+    let first = shell(&format!("millgrid submit {task}")).ok().id();
+    let second = shell(&format!("millgrid submit --wait --after {first} {task}"))
+        .ok()
+        .id();
+
+    shell(&format!("millgrid retry {first} --wait"))
+        .ok()
+        .complains(&[
+            "reruns 1 task that had succeeded",
+            &format!("millgrid job fetch {first} --revision 0"),
+            &format!("the results of dependent job {second} are now out of date"),
+        ]);
+
+    shell(&format!(
+        "millgrid retry {first} --dependents=all --fetch new"
+    ))
+    .ok();
+    assert_eq!(grid.lines(&format!("rerun-eve/new/{first}/n")), ["3"]);
+    assert_eq!(grid.lines(&format!("rerun-eve/new/{second}/n")), ["2"]);
+}
+
+#[test]
 fn run_says_why_it_waits_and_show_says_what_the_task_uses() {
     let grid = Grid::shared();
     let run = "millgrid run --hold --cpus 0.1 -- sleep 100";
