@@ -174,6 +174,7 @@ nav:
       - design/staging.md
       - design/results.md
       - design/shipping.md
+      - design/retries.md
       - design/history.md
       - design/memory.md
       - design/autoscaling.md

@@ -348,6 +348,10 @@ pub const SERIES_NAMES: usize = 64;
 pub const SERIES_POINTS: u32 = 1_000;
 /// Dependencies that are followed to find the jobs that were skipped because of one.
 pub const DEPENDENTS_LOOKED_AT: usize = 1_000;
+/// Dependents in the history that a job remembers, of those that succeeded and of the others.
+pub const ARCHIVED_DEPENDENTS: usize = 8;
+/// Pairs of tasks that are compared to find those whose twins run again; a larger array is rerun as a whole.
+pub const COMPARED_TWINS: u64 = 100_000;
 /// Jobs in a row that are too old for a list, after which it ends.
 pub const OLDER_JOBS: usize = 1_000;
 /// Bytes of the proof of an attempt's logs (lib/log-format/src/proof.rs).

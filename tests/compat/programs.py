@@ -47,6 +47,9 @@ def flags(program: Path, *words: str) -> Iterator[str]:
         elif option := re.match(r"(?:  (-\w)(?:, |\b)| {6}(?=--))(--[\w-]+)?( <|\[=| \[<)?", line):
             names = [name for name in option.group(1, 2) if name]
             yield from (f"{scope} {name}{' VALUE' if option[3] else ''}" for name in names)
+            if option[3] == "[=":
+                # Such a value must be attached, so the flag alone can't swallow the next word.
+                yield from (f"{scope} {name}" for name in names)
             flag = names[-1]
         elif re.match(r"  [<\[]", line):
             flag = "ARGUMENT"

@@ -57,6 +57,8 @@ pub struct SelectedJobs {
     /// Numbers with the tasks of each (none: all). Selectors keep their order; filters give the newest first, so that
     /// dependents come before what they depend on.
     pub jobs: Vec<(u64, Vec<IndexRange>)>,
+    /// Whether [`Self::change`] writes the changed jobs for programs.
+    pub shows_jobs: bool,
     by_filter: bool,
 }
 
@@ -79,6 +81,7 @@ impl Targets {
         if !jobs.is_empty() {
             return Ok(SelectedJobs {
                 jobs,
+                shows_jobs: true,
                 by_filter: false,
             });
         }
@@ -100,6 +103,7 @@ impl Targets {
         }
         Ok(SelectedJobs {
             jobs,
+            shows_jobs: true,
             by_filter: true,
         })
     }
@@ -186,7 +190,7 @@ impl SelectedJobs {
                 Err(failure) => return Err(failure),
             }
         }
-        match (format, rows.as_slice()) {
+        match (format.filter(|_| self.shows_jobs), rows.as_slice()) {
             (None, _) => {}
             (Some(Format::Json), [only]) if !self.by_filter => {
                 context.output.row(only, String::new)?

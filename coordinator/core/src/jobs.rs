@@ -1,5 +1,6 @@
 //! Calls about jobs: submits, changes, queries, logs and standard input.
 
+pub(crate) mod admission;
 pub(crate) mod answers;
 pub(crate) mod archives;
 pub(crate) mod definitions;

@@ -2,6 +2,7 @@
 //! validation (`admit_...`, read-only) is separate from application (which can't fail).
 
 mod access;
+mod admission;
 mod budgets;
 mod cancel;
 mod deadlines;
@@ -34,6 +35,7 @@ mod stream;
 mod submit;
 mod timers;
 
+pub use admission::WorkKind;
 pub use restore::{HighestIds, Interrupted};
 pub(crate) use retry::ordinals_in;
 pub use schedules::{SLOT_AHEAD_MS, check_schedule_name};
@@ -224,6 +226,7 @@ fn feature_of_newer_field(command: &Command) -> Option<Feature> {
         Command::CancelTasks(cancel) if cancel.max_grace_ms.is_some() => Feature::TighterStops,
         Command::CancelTasks(cancel) if cancel.only_unstarted => Feature::BatchJobs,
         Command::SetJob(set) if set.max_cost_nanos.is_some() => Feature::Budgets,
+        Command::RetryTasks(retry) if retry::has_newer_fields(retry) => Feature::OneAdmission,
         Command::RetryTasks(retry) if revisions::has_newer_fields(retry) => Feature::Revisions,
 
         _ if queues::sets_patience(command) => Feature::Reservations,

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use proto::{
-    internal::state_jobs::FormerRevision,
+    internal::state_jobs::{ArchivedDependents, FormerRevision},
     v1::{Cause, DependencyCondition, IndexRange, JobState},
 };
 
@@ -40,10 +40,7 @@ pub(crate) use self::{
     outputs::{Outputs, Published},
     published_keys::PublishedKeys,
     record::{Kill, Lease, Phase, Publication, Record},
-    settings::{
-        HasJobTerms, JobSettings, Rule, admit_job_settings, admit_max_cost, admit_time_limit,
-        backoff_of,
-    },
+    settings::{HasJobTerms, JobSettings, Rule, admit_job_settings, admit_time_limit, backoff_of},
     span::Span,
     tasks::{CHUNK, Chunk, TaskPhase, Tasks},
     text::Text,
@@ -78,7 +75,7 @@ pub(crate) struct Job {
     pub highest_attempt: u32,
     pub runs: Runs,
     pub held: bool,
-    /// Whether the job's dependencies were met, and its start time has come. This is never reset.
+    /// Whether the job's dependencies were met, and its start time has come. Only a retry with `wait_again_for` resets it.
     pub released: bool,
     /// Fields that most jobs don't need.
     pub extra: Option<Box<RareFields>>,
@@ -190,6 +187,10 @@ pub(crate) struct RareFields {
     pub fired: [bool; 2],
     /// The cost of the job's attempts on machines with a known price, in billionths of the currency unit.
     pub cost_nanos: u64,
+    /// The job's cost when the grid was last restored.
+    pub restored_cost_nanos: u64,
+    /// Some jobs of the same owner that depend on this one and have moved to the history.
+    pub archived_dependents: Option<Box<ArchivedDependents>>,
     /// The number of `outputs` that were reused from earlier jobs.
     pub reused_tasks: u32,
     /// The newest of those jobs; 0: none.
@@ -218,7 +219,7 @@ pub(crate) struct Edge {
     pub condition: DependencyCondition,
     /// The accepted exit codes, if the condition is on exit codes.
     pub exit_codes: Box<[u32]>,
-    /// Whether the dependency was met. It stays met even if the other job is retried.
+    /// Whether the dependency was met. It stays met if the other job is retried, unless this job waits for it again.
     pub met: bool,
 }
 

@@ -39,7 +39,9 @@ mod submission;
 #[allow(clippy::float_arithmetic, clippy::cast_precision_loss)]
 mod view;
 
-pub use apply::{HighestIds, Interrupted, SLOT_AHEAD_MS, check_schedule_name, name_of, request_of};
+pub use apply::{
+    HighestIds, Interrupted, SLOT_AHEAD_MS, WorkKind, check_schedule_name, name_of, request_of,
+};
 pub use explain::Pool;
 pub use job::Tombstone;
 pub use plan::{
@@ -51,7 +53,7 @@ pub use resources::pools::{Clearing, GroupTerms, Launch, MachineView, PoolTerms,
 pub use resources::requirements::QUEUE_LABEL;
 pub use retention::history::{Archive, Detail, Segment, Segments};
 pub use retention::memory::Memory;
-pub use retention::outbox::{Notice, Outbox, UnsentEnd};
+pub use retention::outbox::{JobCopy, Notice, Outbox, UnsentEnd};
 pub use retention::owners::{Holdings, share};
 pub use rules::{Feature, NEWEST_RULES, OLDEST_RULES};
 pub use sharing::access::{Revocations, TOKEN, Visibility, token_id, token_identity};
@@ -64,6 +66,6 @@ pub use state::rejection::{Code, Rejection};
 pub use submission::requests::Note;
 pub use submission::schedules::ScheduleOutcome;
 pub use view::{
-    Backlog, Grouping, Instruction, JobFilter, JobSubmissionView, JobVersion, LogLocation, Page,
-    SessionView, TimelineQuery, Totals,
+    Backlog, Grouping, Inherited, Instruction, JobFilter, JobSubmissionView, JobVersion,
+    LogLocation, Page, SessionView, TimelineQuery, Totals,
 };

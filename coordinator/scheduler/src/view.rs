@@ -3,6 +3,7 @@
 mod grid;
 mod insights;
 mod jobs;
+mod retries;
 mod revisions;
 mod tasks;
 mod totals;
@@ -10,7 +11,7 @@ mod totals;
 pub use self::grid::Backlog;
 pub use self::insights::{Grouping, JobVersion, TimelineQuery};
 pub(crate) use self::tasks::state_of;
-pub use self::totals::Totals;
+pub use self::totals::{Inherited, Totals};
 
 use std::{collections::BTreeMap, sync::Arc};
 

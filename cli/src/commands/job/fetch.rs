@@ -77,6 +77,11 @@ pub fn check(to: Option<&Path>, jobs: &[PreparedJob]) -> Result<(), Failure> {
         return Err(Failure::usage("fetch", "there are no outputs to download")
             .hint("name the files to keep, e.g. `--out results/`"));
     }
+    check_directory(to)
+}
+
+/// Refuses `--fetch` into a directory that can't be written.
+pub fn check_directory(to: &Path) -> Result<(), Failure> {
     let existing = to
         .ancestors()
         .find(|path| fs::symlink_metadata(path).is_ok())

@@ -17,9 +17,9 @@ use crate::{
     calls::CallOrigin,
     history::{self, History},
     jobs::{
-        archives, definitions, inputs::Inputs, insights, inspect, logs::Logs, operations,
-        progress::Progress, queries, rate_limit::SubmitRateLimiter, requests, results, revisions,
-        spending, streams::Streams,
+        admission::Intake, archives, definitions, inputs::Inputs, insights, inspect, logs::Logs,
+        operations, progress::Progress, queries, rate_limit::SubmitRateLimiter, requests, results,
+        revisions, spending, streams::Streams,
     },
     messages::CallId,
     pools::Pools,
@@ -230,7 +230,8 @@ calls! {
     // Jobs that the caller may not see are left out, as in any list.
     ListProgress(asked)   Clients LeaderRead Permission::AnyRole => progress.list(context.state(), sessions, &origin, &asked);
     CancelJob(asked)      Owners Write Permission::stop(asked.job_id) => requests::cancel(context, &origin, asked);
-    RetryJob(asked)       Editors Write Permission::change(asked.job_id) => revisions::retry(context, specs, &origin, asked);
+    RetryJob(asked)       Editors Write Permission::change(asked.job_id) =>
+        revisions::retry(context, specs, Intake { consistency, rate_limiter }, &origin, asked);
     RequeueJob(asked)     Editors Write Permission::change(asked.job_id) => requests::requeue(context, &origin, asked);
     HoldJob(asked)        Owners Write Permission::stop(asked.job_id) => requests::set_hold(&origin, asked.request_id, asked.job_id, true);
     ReleaseJob(asked)     Editors Write Permission::change(asked.job_id) =>

@@ -183,6 +183,9 @@ pub(crate) fn job_with_spec(
         .for_each(|spec| steps::resolve(spec, id));
     let may_read = rights.may(Action::Read, (&job.owner, &job.queue));
     job.revisions = revisions::list(state, id, may_read);
+    if let Some(obstacle) = context.state().retry_obstacle(id) {
+        job.retry_obstacle = obstacle.message;
+    }
     job.webhook_status = context.state().webhook_status(id).filter(|_| may_read);
     if let Some(spec) = job.spec.as_mut().filter(|_| !may_read) {
         // Environment, script and secrets are private. So are hashes: anyone who knows one can have the file staged.

@@ -10,13 +10,13 @@ use proto::{
     v1::{self, IndexRange},
     wire::Wire,
 };
-use scheduler::{Feature, State};
+use scheduler::{Feature, State, WorkKind};
 
 use crate::{
     auth::authorization::{Action, Permission, Rights},
     calls::CallOrigin,
     core::context::Context,
-    jobs::{archives, rate_limit::SubmitRateLimiter, steps, submission},
+    jobs::{admission::Intake, archives, rate_limit::SubmitRateLimiter, steps, submission},
     limits,
     raft::{consistency::ConsistencyChecker, proposals::Waiter},
     refusal::{self, invalid},
@@ -58,9 +58,12 @@ pub(crate) fn submit(
 
     // A repeat of an accepted submit adds no work, so it is answered even while new work is refused.
     if !is_repeat {
-        consistency.check_new_work(context)?;
         let queues = submit.jobs.iter().map(|job| &*job.queue).collect();
-        rate_limiter.take(context, owner, queues)?;
+        let mut intake = Intake {
+            consistency,
+            rate_limiter,
+        };
+        intake.admit(context, WorkKind::Submit, owner, queues)?;
     }
 
     if submit.encoded_len() > limits::MAX_COMMAND_BYTES {

@@ -65,7 +65,8 @@ impl State {
         let id = requeue.job_id;
         let Some(job) = self.jobs.get(id) else {
             return Err(match self.jobs.gone(id) {
-                Some(_) => not_running(id, format!("job {id} has finished")),
+                Some(_) => not_running(id, format!("job {id} has finished"))
+                    .hint("it has moved to the history; submit it again"),
                 None => Rejection::job_not_found("job_id", id),
             });
         };

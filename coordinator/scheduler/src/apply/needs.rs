@@ -8,7 +8,7 @@ use proto::{
     v1::{Constraint, Resources},
 };
 
-use crate::{Code, Rejection, State, job::admit_job_settings, limits};
+use crate::{Code, Rejection, State, limits};
 
 impl State {
     pub(super) fn admit_needs(&self, job: &JobSubmission) -> Result<(), Rejection> {
@@ -27,12 +27,10 @@ impl State {
             admit_resources(alternative)?;
         }
 
-        admit_constraints(&job.constraints)?;
-        self.admit_licenses(&job.licenses)?;
-        admit_job_settings(job, self.most_retries())
+        admit_constraints(&job.constraints)
     }
 
-    fn admit_licenses(&self, needed: &BTreeMap<String, u32>) -> Result<(), Rejection> {
+    pub(super) fn admit_licenses(&self, needed: &BTreeMap<String, u32>) -> Result<(), Rejection> {
         let most = limits::LICENSES_OF_A_JOB;
         Rejection::at_most("licenses", needed.len(), most, "{} licenses")?;
 

@@ -401,6 +401,8 @@ fn extra_of(extra: &RareFields) -> state_jobs::Extra {
         not_before_ms: extra.not_before_ms,
         fired_limits: u32::from(extra.fired[0]) | u32::from(extra.fired[1]) << 1,
         cost_nanos: extra.cost_nanos,
+        restored_cost_nanos: extra.restored_cost_nanos,
+        archived_dependents: extra.archived_dependents.as_deref().cloned(),
         reused_tasks: extra.reused_tasks,
         reused_job_id: extra.reused_job_id,
         gang: extra.gang.as_deref().map(Gang::encode),

@@ -145,6 +145,8 @@ fn read_extra(extra: state_jobs::Extra) -> Result<RareFields, SnapshotError> {
         keys: Default::default(),
         fired: [extra.fired_limits & 1 != 0, extra.fired_limits & 2 != 0],
         cost_nanos: extra.cost_nanos,
+        restored_cost_nanos: extra.restored_cost_nanos,
+        archived_dependents: extra.archived_dependents.map(Box::new),
         reused_tasks: extra.reused_tasks,
         reused_job_id: extra.reused_job_id,
         overwritten_outputs: extra.overwritten_outputs,

@@ -311,6 +311,8 @@ fn view_of(id: u64, job: &Job, currency: &str) -> v1::Job {
         grid_failures: job.failures().map_or(0, Failures::by_the_grid),
         duplicate: false,
         skipped_dependents: Vec::new(),
+        dependents: None,
+        retry_obstacle: String::new(),
         progress: None,
         cost_nanos: Some(job.cost_nanos()).filter(|nanos| *nanos > 0),
         reused_tasks: job
