@@ -48,7 +48,7 @@ def flags(program: Path, *words: str) -> Iterator[str]:
             names = [name for name in option.group(1, 2) if name]
             yield from (f"{scope} {name}{' VALUE' if option[3] else ''}" for name in names)
             if option[3] == "[=":
-                # A value that needs its `=` is optional, so the flag also works as one that takes none.
+                # Such a value must be attached, so the flag alone can't swallow the next word.
                 yield from (f"{scope} {name}" for name in names)
             flag = names[-1]
         elif re.match(r"  [<\[]", line):

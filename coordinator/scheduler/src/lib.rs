@@ -41,7 +41,7 @@ mod submission;
 mod view;
 
 pub use apply::{
-    HighestIds, Interrupted, SET_ASIDE_REASON, SLOT_AHEAD_MS, check_schedule_name, name_of,
+    HighestIds, Interrupted, SET_ASIDE_REASON, SLOT_AHEAD_MS, WorkKind, check_schedule_name, name_of,
     request_of,
 };
 pub use explain::{AbsentWorker, Pool};
@@ -56,7 +56,7 @@ pub use resources::pools::{Clearing, GroupTerms, Launch, MachineView, PoolTerms,
 pub use resources::requirements::QUEUE_LABEL;
 pub use retention::history::{Archive, Detail, Segment, Segments};
 pub use retention::memory::Memory;
-pub use retention::outbox::{Notice, Outbox, UnsentEnd};
+pub use retention::outbox::{JobCopy, Notice, Outbox, UnsentEnd};
 pub use retention::owners::{Holdings, share};
 pub use rules::{Feature, NEWEST_RULES, OLDEST_RULES};
 pub use sharing::access::{Revocations, TOKEN, Visibility, token_id, token_identity};
@@ -69,6 +69,6 @@ pub use state::rejection::{Code, Rejection};
 pub use submission::requests::Note;
 pub use submission::schedules::ScheduleOutcome;
 pub use view::{
-    Backlog, Grouping, Instruction, JobFilter, JobSubmissionView, JobVersion, LogLocation, Page,
+    Backlog, Grouping, Inherited, Instruction, JobFilter, JobSubmissionView, JobVersion, LogLocation, Page,
     ResultChange, SessionView, TaskOutputs, TimelineQuery, Totals,
 };

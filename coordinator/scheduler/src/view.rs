@@ -4,6 +4,7 @@ mod grid;
 mod insights;
 mod jobs;
 mod results;
+mod retries;
 mod revisions;
 mod tasks;
 mod totals;
@@ -12,7 +13,7 @@ pub use self::grid::Backlog;
 pub use self::insights::{Grouping, JobVersion, TimelineQuery};
 pub use self::results::{ResultChange, TaskOutputs};
 pub(crate) use self::tasks::state_of;
-pub use self::totals::Totals;
+pub use self::totals::{Inherited, Totals};
 
 use std::{collections::BTreeMap, sync::Arc};
 
