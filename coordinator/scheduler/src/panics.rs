@@ -9,6 +9,7 @@ mod search;
 
 use std::{
     any::Any,
+    cell::Cell,
     collections::BTreeSet,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
 };
@@ -294,7 +295,8 @@ impl<'e> Repair<'e> {
         state: &mut State,
         count: usize,
     ) -> Result<Applied, Caught> {
-        let mut current = None;
+        // The position stays set if its command panics.
+        let current = Cell::new(None);
 
         let applied = catch(state, |state| {
             state.apply_with(self.index, self.entry, |transition| {
@@ -302,7 +304,7 @@ impl<'e> Repair<'e> {
 
                 let mut outcomes = Vec::with_capacity(count);
                 for (position, command) in commands_of(self.entry).take(count).enumerate() {
-                    current = Some(position);
+                    current.set(Some(position));
                     transition.state.forget_last_used_job();
 
                     let outcome = if self.dropped.contains(&position) {
@@ -313,13 +315,13 @@ impl<'e> Repair<'e> {
                     outcomes.push(outcome);
                 }
 
-                current = None;
+                current.set(None);
                 outcomes
             })
         });
 
         applied.map_err(|caught| Caught {
-            position: current,
+            position: current.get(),
             ..caught
         })
     }
