@@ -9,7 +9,7 @@ use proto::{
     internal::{MachinePurpose, RetireMachine, StartMachines, command::Command},
     v1::{self, PoolDecision},
 };
-use scheduler::{Clearing, Deferred, Demand, Feature, GangDemand, Purchase, Supply};
+use scheduler::{Deferred, Demand, Feature, GangDemand, MachineView, Purchase, Supply};
 
 use super::{
     prices::Prices,
@@ -48,8 +48,6 @@ const PERIOD_MS: u64 = 10_000;
 pub(crate) struct Needs {
     /// The log time since which each machine's worker has been idle.
     idle_since_ms: BTreeMap<String, u64>,
-    /// The drains that ordinary tasks need, as of this look.
-    clearings: Vec<Clearing>,
     prices: Prices,
     by_name: BTreeMap<String, PoolRecord>,
     round: Round,
@@ -69,8 +67,6 @@ struct PoolRecord {
     rests: BTreeMap<String, (u64, String)>,
     /// The length of each group's last back-off, until a start succeeds.
     rested_ms: BTreeMap<String, u64>,
-    /// The local time of each group's last failed start, until one succeeds.
-    failed_ms: BTreeMap<String, u64>,
     /// The time since which the pool has had too few machines.
     short_since_ms: Option<u64>,
     /// The first machine number of the latest start request.
@@ -228,15 +224,7 @@ impl Needs {
             } else {
                 MAX_MACHINES_PER_EVALUATION
             };
-            let failed_ms = known.and_then(|known| known.failed_ms.get(&group));
-            let has_failed = failed_ms
-                .is_some_and(|failed_ms| context.now_ms() < failed_ms + Clearing::DISTRUST_MS);
-            (!fails).then_some(Supply {
-                pool,
-                group,
-                most,
-                has_failed,
-            })
+            (!fails).then_some(Supply { pool, group, most })
         };
         context
             .state()
@@ -255,10 +243,7 @@ impl Needs {
         supplies: &'a [Supply],
     ) -> Option<(&'a PoolEvaluation, &'a str, GroupShortfall)> {
         let Purchase {
-            machines,
-            deferred,
-            clearings,
-            ..
+            machines, deferred, ..
         } = purchase(
             context,
             heard,
@@ -273,13 +258,7 @@ impl Needs {
             && looks.iter().all(|look| look.count() == 0);
         let mut by_price: Vec<(usize, &Supply)> = supplies.iter().enumerate().collect();
         by_price.sort_by_key(|(_, supply)| look_of(looks, &supply.pool).expense());
-        for (
-            position,
-            Supply {
-                pool, group, most, ..
-            },
-        ) in by_price
-        {
+        for (position, Supply { pool, group, most }) in by_price {
             let own = machines.iter().filter(|(supply, _)| *supply == position);
             let purposes: Vec<MachinePurpose> = own.map(|(_, purpose)| purpose.clone()).collect();
             let capacity = context
@@ -330,21 +309,10 @@ impl Needs {
                 ));
             }
         }
-        if lacks.is_empty() {
-            self.clearings = clearings;
-        }
         lacks
             .into_iter()
             .min_by_key(|(turn, _)| *turn)
             .map(|(_, lack)| lack)
-    }
-
-    /// The drains that this look has found necessary under shared limits.
-    pub(super) fn take_clearings(&mut self) -> Vec<Clearing> {
-        self.clearings
-            .drain(..)
-            .chain(self.gangs.drains.take())
-            .collect()
     }
 
     /// The number of a group's machines that the queued tasks could use, if they are worth their start.
@@ -489,10 +457,12 @@ impl Needs {
         let patience_ms = idle_ms.max(MIN_IDLE_MS);
         let mut idle = Vec::new();
         for machine in look.kept() {
-            let is_awaited = machine.is_reserved
-                || machine
-                    .session
-                    .is_some_and(|id| self.gangs.spared.contains(&id));
+            let is_spared = machine
+                .session
+                .is_some_and(|id| self.gangs.spared.contains(&id));
+            let mut displaced = self.gangs.displaced.iter();
+            let is_displaced = displaced.any(|(name, _)| *name == machine.name);
+            let is_awaited = machine.is_reserved || (is_spared && !is_displaced);
             if !machine.idle || (is_awaited && !machine.draining) {
                 self.idle_since_ms.remove(&machine.name);
                 continue;
@@ -560,6 +530,20 @@ impl Needs {
                 &format!("pool `{}` lets it go: {why}", look.name),
             );
         }
+    }
+
+    /// Whether a machine has been idle for so long that the logs of its last task are stored.
+    pub(super) fn has_stored_logs(&mut self, context: &Context, machine: &MachineView) -> bool {
+        let Some(idle_since_ms) = self.idle_since_ms.get(&machine.name) else {
+            return false;
+        };
+
+        let due_ms = machine.worked_ms.max(*idle_since_ms) + MIN_IDLE_MS;
+        let left_ms = due_ms.saturating_sub(context.log_ms());
+        if left_ms > 0 {
+            self.wake.at(context.now_ms() + left_ms);
+        }
+        left_ms == 0
     }
 
     /// Notes how many machines the next metrics ask for.
@@ -640,7 +624,6 @@ impl Needs {
     pub(super) fn rest(&mut self, pool: &str, group: &str, now_ms: u64, why: &str) {
         let known = self.by_name.entry(pool.to_owned()).or_default();
         known.retried.remove(group);
-        known.failed_ms.insert(group.to_owned(), now_ms);
         let rest_ms = known.rested_ms.entry(group.to_owned()).or_default();
         // Starts that were ordered together are one try.
         let factor = if known.rests.contains_key(group) {
@@ -658,7 +641,6 @@ impl Needs {
     pub(super) fn started(&mut self, pool: &str, group: &str) {
         if let Some(known) = self.by_name.get_mut(pool) {
             known.rested_ms.remove(group);
-            known.failed_ms.remove(group);
             known.retried.remove(group);
         }
     }

@@ -1,9 +1,9 @@
-//! Drains busy machines that are too large for their tasks, or in the way of a job under a shared limit.
+//! Drains busy machines that are too large for their tasks.
 
 use std::collections::BTreeMap;
 
 use proto::internal::{DrainWorker, command::Command};
-use scheduler::{Clearing, MachineView, Supply};
+use scheduler::{MachineView, Supply};
 
 use super::{demand::Needs, status::PoolEvaluation};
 use crate::{core::context::Context, raft::proposals::Waiter};
@@ -61,24 +61,6 @@ impl Oversized {
             }
         }
         self.0 = since;
-    }
-}
-
-/// Drains the machines whose part of a shared limit a job needs.
-pub(super) fn clear(
-    context: &mut Context,
-    needs: &mut Needs,
-    looks: &[PoolEvaluation],
-    clearing: &Clearing,
-) {
-    let why = format!("job {} needs its part of the shared limit", clearing.job);
-    for look in looks {
-        for machine in look.kept().filter(|one| {
-            one.session
-                .is_some_and(|id| clearing.sessions.contains(&id))
-        }) {
-            drain(context, needs, look, machine, &why);
-        }
     }
 }
 

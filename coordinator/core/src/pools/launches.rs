@@ -1,8 +1,9 @@
-//! Starts the machines of multi-node jobs, and gives up on a zone that delivers only some of them.
+//! Starts the machines of multi-node jobs and of reservations under shared limits, and gives up on a zone that delivers only
+//! some of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::internal::{AbandonLaunch, StartMachines, command::Command};
+use proto::internal::{AbandonLaunch, MachinePurpose, StartMachines, command::Command};
 use scheduler::{GangDemand, MachineView, Offer, WantedLaunch};
 
 use super::{
@@ -113,16 +114,16 @@ impl Launches {
     }
 }
 
-/// Clears the machines that are in the way of multi-node jobs.
+/// Clears the machines that are in the way of other machines.
 pub(super) fn clear(context: &mut Context, needs: &mut Needs, looks: &[PoolEvaluation]) {
     for (name, job) in needs.gangs().displaced.clone() {
         let found = looks
             .iter()
             .find_map(|look| Some((look, look.kept().find(|machine| machine.name == name)?)));
-        if let Some((look, machine)) =
-            found.filter(|(_, machine)| machine.idle || machine.session.is_none())
+        if let Some((look, machine)) = found
+            && (machine.session.is_none() || needs.has_stored_logs(context, machine))
         {
-            let reason = format!("multi-node job {job} needs its place in the pool");
+            let reason = format!("{} needs its place", job_name(context, job));
             needs.replace(context, (&look.name, look.count()), &machine.name, &reason);
         }
     }
@@ -160,8 +161,15 @@ pub(super) fn start(
     else {
         return false;
     };
-    let why = format!("multi-node job {job} needs {count} more{}", in_zone(&zone));
+    let why = format!(
+        "{} needs {count} more{}",
+        job_name(context, job),
+        in_zone(&zone)
+    );
     needs.decide(context, &pool, (look.count(), look.count() + count), why);
+
+    let is_single_task = context.state().nodes_of(job) == 0;
+    let purpose = is_single_task.then(|| MachinePurpose { job_ids: vec![job] });
     let start = StartMachines {
         pool,
         first: context.state().next_machine(),
@@ -169,7 +177,7 @@ pub(super) fn start(
         group,
         zone,
         job_id: job,
-        purposes: Vec::new(),
+        purposes: Vec::from_iter(purpose),
     };
     context.propose_urgent(Command::StartMachines(start), Waiter::Nobody);
     true
@@ -192,7 +200,9 @@ pub(super) fn abandon(
         .iter()
         .filter(|old| context.log_ms() < old.until_ms + MAX_BACKOFF_MS);
     let earlier = earlier.find(|old| old.group == machine.group && old.zone == launch.zone);
-    let rest_ms = earlier.map_or(BACKOFF_MS, |old| (2 * old.rest_ms).min(MAX_BACKOFF_MS));
+    let rest_ms = earlier.map_or(BACKOFF_MS, |old| {
+        (2 * old.rest_ms).clamp(BACKOFF_MS, MAX_BACKOFF_MS)
+    });
     let reason = format!("{}: {why}", machine.name);
     let members = look
         .kept()
@@ -215,6 +225,14 @@ pub(super) fn abandon(
         reason,
     };
     context.propose_urgent(Command::AbandonLaunch(abandon), Waiter::Nobody);
+}
+
+fn job_name(context: &Context, job: u64) -> String {
+    if context.state().nodes_of(job) > 0 {
+        format!("multi-node job {job}")
+    } else {
+        format!("job {job}")
+    }
 }
 
 pub(super) fn in_zone(zone: &str) -> String {

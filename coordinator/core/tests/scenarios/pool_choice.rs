@@ -349,3 +349,38 @@ fn no_machine_is_drained_for_one_that_a_quota_has_refused() {
     cloud.pass(BOOT_MS + 2 * cloud.run_ms);
     assert_eq!((living(&cloud), cloud.instances.len()), ([0, 1, 0, 0], 1));
 }
+
+#[test]
+fn a_job_that_waits_for_the_whole_limit_lets_short_jobs_pass_and_then_starts() {
+    let mut cloud = priced(8);
+    cloud.submit(job(1, 1, 0));
+    cloud.until(|cloud| !cloud.zones_of(1).is_empty());
+    cloud.submit(job(1, 8, 0));
+    cloud.pass(5_000);
+    assert!(explain(&mut cloud, 2).contains("room is reserved for it"));
+
+    cloud.run_ms = 2_000;
+    let time_limit = |seconds| Some(prost_types::Duration { seconds, nanos: 0 });
+    cloud.submit(JobSpec {
+        time_limit: time_limit(3_600),
+        ..job(1, 1, 0)
+    });
+    cloud.submit(JobSpec {
+        time_limit: time_limit(5),
+        ..job(1, 1, 0)
+    });
+    assert!(cloud.until(|cloud| !cloud.zones_of(4).is_empty()) < 2_000);
+    cloud.pass(5_000);
+    assert!(explain(&mut cloud, 3).contains("reserved for job 2"));
+    assert_eq!(living(&cloud), [1, 0, 0, 0]);
+
+    // Tasks without a time limit get new machines, but only once.
+    cloud.run_ms = 100_000;
+    cloud.submit(job(10_000, 1, 0));
+    cloud.until(|cloud| !cloud.zones_of(5).is_empty());
+    let waited_ms = cloud.until(|cloud| {
+        assert!(cloud.cpus() <= 8);
+        !cloud.zones_of(2).is_empty()
+    });
+    assert!(waited_ms < cloud.run_ms + BOOT_MS + 30_000, "{waited_ms}");
+}

@@ -1,4 +1,4 @@
-//! The end of a launch that a zone has delivered only in part.
+//! Failed starts of machines, such as a launch that a zone has delivered only in part.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use proto::internal::{AbandonLaunch, RetireMachine};
 
 use super::{Transition, cancel::cut};
 use crate::{
-    Outcome, limits,
+    Feature, Outcome, State, limits,
     resources::pools::{Launch, Pool, Shortage, pool_of},
 };
 
@@ -63,6 +63,38 @@ impl Transition<'_> {
             machine.launch = None;
         }
         machine.retired
+    }
+}
+
+impl State {
+    /// Remembers that a retired machine never joined, so that no machines under its shared limit make way for another like
+    /// it. The shortage has no back-off, because the leader keeps that of an ordinary start itself.
+    pub(super) fn note_failed_start(&mut self, name: &str, reason: &str) {
+        if !self.has(Feature::SharedLimitReservations) {
+            return;
+        }
+        let Some(pool) = pool_of(name).and_then(|pool| self.pools.get_mut(pool)) else {
+            return;
+        };
+        let Some(machine) = pool.machines.get(name) else {
+            return;
+        };
+
+        let is_ordinary_failure = !machine.joined && machine.launch.is_none();
+        let has_back_off = pool.largest_launch(&machine.group, "", self.time_ms) < u32::MAX;
+        if pool.shared_limit.is_none() || !is_ordinary_failure || has_back_off {
+            return;
+        }
+
+        let shortage = Shortage {
+            group: machine.group.to_string(),
+            zone: String::new(),
+            count: 1,
+            until_ms: self.time_ms,
+            rest_ms: 0,
+            reason: cut(reason, limits::REASON_BYTES).to_owned(),
+        };
+        remember_shortage(&mut pool.shortages, shortage);
     }
 }
 

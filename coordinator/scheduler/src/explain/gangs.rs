@@ -44,6 +44,13 @@ impl State {
             reasons.extend(barriers.of_places.map(|barrier| {
                 barrier.reason(WaitReason::PoolAtMax, 0, "the pool's free places are")
             }));
+            reasons.extend(barriers.of_shared_limit.map(|barrier| {
+                barrier.reason(
+                    WaitReason::PoolAtMax,
+                    0,
+                    "the free cpus of the shared limit are",
+                )
+            }));
         }
         let limit = "what is left of its queue's limits, its quota or its licenses is";
         reasons.extend(

@@ -1,7 +1,8 @@
 //! The machines that waiting multi-node jobs need. A job gets all that it lacks in one zone, or none.
 //!
 //! The jobs take turns at the free workers and the booting machines, so no machine counts for two jobs that don't fit on it
-//! together. Places in a full pool are reserved like any other room, and idle machines give them up once all are ready.
+//! together. Places in a full pool are reserved like any other room, and idle machines give them up once all are ready. The
+//! same goes for the CPUs of a shared limit, so a single task that has reserved some takes a turn here too.
 
 mod sources;
 mod survey;
@@ -9,7 +10,7 @@ mod survey;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::{sources::sources_of, survey::Survey};
-use crate::{State, job::Job, resources::pools::Clearing};
+use crate::{State, job::Job};
 
 /// Waiting jobs that one survey considers.
 const JOBS: usize = 256;
@@ -27,7 +28,7 @@ pub struct Offer {
     pub zones: Vec<String>,
 }
 
-/// What the waiting multi-node jobs need of the pools.
+/// What the waiting multi-node jobs, and the reservations under shared limits, need of the pools.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GangDemand {
     /// The machines to start, the most urgent first.
@@ -38,8 +39,6 @@ pub struct GangDemand {
     pub held: BTreeMap<String, u32>,
     /// Idle machines that must go so that a pool has room for a job, each with that job.
     pub displaced: Vec<(String, u64)>,
-    /// The drains that make room under a shared limit, for the first job that lacks only that.
-    pub drains: Option<Clearing>,
 }
 
 /// Machines that are to be started together.
@@ -81,7 +80,7 @@ impl State {
     }
 }
 
-/// A multi-node job that waits for its nodes.
+/// A multi-node job that waits for its nodes, or a job that waits for a machine under a shared limit.
 struct WaitingGang<'s> {
     id: u64,
     job: &'s Job,
@@ -93,6 +92,12 @@ fn gangs_in_turn(state: &State) -> Vec<WaitingGang<'_>> {
     let reserved: Vec<u64> = state
         .reservations()
         .iter()
+        .map(|reservation| reservation.job_id)
+        .collect();
+    let reserved_in_pool: Vec<u64> = state
+        .reservations()
+        .iter()
+        .filter(|reservation| !reservation.pool.is_empty())
         .map(|reservation| reservation.job_id)
         .collect();
     let launched = jobs_with_machines(state);
@@ -110,7 +115,7 @@ fn gangs_in_turn(state: &State) -> Vec<WaitingGang<'_>> {
     let mut gangs = Vec::new();
     for id in reserved.into_iter().chain(unreserved_ids) {
         if let Some(job) = state.jobs.get(id)
-            && job.awaits_nodes()
+            && (job.awaits_nodes() || (job.settings.nodes() == 0 && reserved_in_pool.contains(&id)))
         {
             gangs.push(WaitingGang { id, job });
         }

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     State,
-    resources::pools::{Clearing, PoolCapacity, Size},
+    resources::pools::{PoolCapacity, Size},
 };
 
 /// The turns of jobs after which a walk through the queues ends.
@@ -36,8 +36,6 @@ pub struct Supply {
     pub group: String,
     /// The most machines to request now, whatever the pool's limits; 0 during a back-off.
     pub most: u32,
-    /// A start has failed within [`Clearing::DISTRUST_MS`].
-    pub has_failed: bool,
 }
 
 /// The machines to start.
@@ -47,15 +45,13 @@ pub struct Purchase {
     pub machines: Vec<(usize, MachinePurpose)>,
     /// The supply of each further machine that could start tasks which are left in the backlog.
     pub deferred: Vec<usize>,
-    /// The drains that make room under shared limits.
-    pub clearings: Vec<Clearing>,
     /// The shortest and the longest wait of the jobs that lack machines.
     pub waited_ms: Option<(u64, u64)>,
 }
 
 impl State {
     /// The machines for the tasks that neither the workers that are `heard` nor the booting machines have room for.
-    /// `held` is each pool's room for multi-node jobs. The cost is bounded, however many tasks are queued.
+    /// `held` is each pool's room for reservations. The cost is bounded, however many tasks are queued.
     pub fn purchase(
         &self,
         heard: &BTreeSet<u64>,
@@ -76,15 +72,10 @@ impl State {
 
         // Large tasks first give the best packing, but scarce capacity must go to the tasks in their turn.
         let mut basket = empty_basket.clone();
-        let mut clearings = Vec::new();
         let has_placed_all = basket.add_largest_first(&waiting.kinds, waiting.due.clone());
         if !has_placed_all {
-            let trusted: Vec<bool> = sizes
-                .iter()
-                .map(|size| is_trusted(supplies, size))
-                .collect();
             basket = empty_basket;
-            clearings = basket.add_in_turn(self, &waiting.kinds, waiting.due, &trusted, now_ms);
+            basket.add_in_turn(&waiting.kinds, waiting.due);
         }
 
         let mut machines = Vec::new();
@@ -105,7 +96,6 @@ impl State {
         Purchase {
             machines,
             deferred,
-            clearings,
             waited_ms: waiting.waited_ms,
         }
     }
@@ -121,11 +111,6 @@ fn supply_of(supplies: &[Supply], size: &Size) -> Option<usize> {
 /// The most machines of a size to request now; 0 without a supply.
 fn max_request(supplies: &[Supply], size: &Size) -> u32 {
     supply_of(supplies, size).map_or(0, |at| supplies[at].most)
-}
-
-/// Whether a size has a supply in which no start has failed lately.
-fn is_trusted(supplies: &[Supply], size: &Size) -> bool {
-    supply_of(supplies, size).is_some_and(|at| !supplies[at].has_failed)
 }
 
 impl<'s> Planner<'s> {

@@ -1,17 +1,19 @@
 //! Reservations in a plan. A job that can't start in its turn reserves what it waits for: a part of a limit (module
-//! `allowance`), or workers and places in a pool (module `choice`). Every plan estimates its start anew (module `start`),
-//! and decides who may use the room meanwhile (module `access`).
+//! `allowance`), or workers and places in a pool (module `choice`), for which other machines may have to stop (module
+//! `shared_limit`). Every plan estimates its start anew (module `start`), and decides who may use the room meanwhile (module `access`).
 //!
 //! A new reservation binds only the jobs that its plan serves later. It enters the log once one of them wants the room, and
 //! from then on binds them whatever their fair share.
 
 mod access;
 mod allowance;
+mod candidate;
 mod choice;
+mod shared_limit;
 mod start;
 
 use std::{
-    cell::Cell,
+    cell::{Cell, OnceCell},
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
 };
@@ -20,14 +22,21 @@ use proto::internal::{Reservation, command::Command};
 
 pub(crate) use self::access::{Barrier, Barriers};
 pub(super) use self::access::{Contender, ReservationScope};
-pub(super) use self::allowance::UNLIMITED;
 use self::{
     allowance::Stage,
     choice::Choice,
     start::{Clock, NO_TIME_LIMIT, Start},
 };
+pub(super) use self::{allowance::UNLIMITED, shared_limit::LimitRoom};
 use super::{Planner, gangs::Site, grants::Allotment, lanes::Head, worker::ReservedCapacity};
-use crate::{limits, resources::requirements::Requirements, state::indexes::Indexes};
+use crate::{
+    limits,
+    resources::{
+        pools::{PoolCapacity, Size},
+        requirements::Requirements,
+    },
+    state::indexes::Indexes,
+};
 
 /// A reservation as one plan sees it.
 #[derive(Debug)]
@@ -90,6 +99,9 @@ pub(super) struct Reserving<'s> {
     passable: BTreeMap<&'s Requirements, bool>,
     /// The jobs that tasks in the way of a reservation may be waiting for.
     children: BTreeSet<u64>,
+    /// The machines that pools can start, and their capacity for them.
+    sizes: OnceCell<Vec<Size<'s>>>,
+    capacity: OnceCell<PoolCapacity<'s>>,
     /// The plan continues a pass, whose first plan has chosen the workers.
     pub is_resumed: bool,
 }
@@ -289,10 +301,10 @@ impl<'s> Planner<'s> {
             return None;
         }
 
-        // Pools act on the stored reservations, so the first multi-node job in line doesn't wait for a contest.
-        let is_first_gang = holder.is_multi_node()
-            && stage == Stage::Workers
-            && !self.is_wanted_by_waiting_job(&choice);
+        // Pools act on the stored reservations, so the first job in line that depends on them doesn't wait for a contest.
+        let depends_on_pools = holder.is_multi_node() || choice.limit_room.is_some();
+        let is_first_in_line =
+            depends_on_pools && stage == Stage::Workers && !self.is_wanted_by_waiting_job(&choice);
         Some(PlannedReservation {
             holder,
             choice,
@@ -300,7 +312,7 @@ impl<'s> Planner<'s> {
             clock,
             stage,
             is_stored: false,
-            matters: Cell::new(has_launch || is_first_gang),
+            matters: Cell::new(has_launch || is_first_in_line),
         })
     }
 
@@ -347,7 +359,14 @@ impl<'s> Planner<'s> {
 
         let requirements = holder.requirements;
         let passable = self.reserving.passable.entry(requirements);
-        *passable.or_insert_with(|| has_smaller_task(&self.state.indexes, requirements))
+        if *passable.or_insert_with(|| has_smaller_task(&self.state.indexes, requirements)) {
+            return true;
+        }
+
+        // Any task, and even an idle machine, can keep the CPUs of a shared limit.
+        let mut workers = self.workers.iter();
+        !workers.any(|worker| worker.is_reservable_for(requirements))
+            && self.site_behind_limit(holder).is_some()
     }
 
     /// The sites in which a job may reserve, or `None` if it is to reserve nothing. A job that waits for a limit needs no site
@@ -361,6 +380,9 @@ impl<'s> Planner<'s> {
         let mut sites = self.sites_for(holder, None);
         if sites.is_empty() && stage < Stage::Workers && self.pool_grows_for(holder) {
             return Some(sites);
+        }
+        if sites.is_empty() {
+            sites.extend(self.site_behind_limit(holder));
         }
 
         // A site in which an earlier job of the queue will start soon is left to that job.
@@ -444,12 +466,13 @@ impl<'s> Planner<'s> {
 
     /// Ends a job's reservation, if it has one.
     pub(super) fn release(&mut self, job: u64) {
+        let expected = self.expected();
         let released = self
             .reserving
             .held
             .extract_if(.., |held| held.holder.job == job);
         for reservation in released {
-            for position in reservation.choice.positions() {
+            for position in reservation.choice.positions().chain(expected.clone()) {
                 let worker = &mut self.workers[position];
                 worker
                     .reserved

@@ -14,6 +14,10 @@ use crate::{
     sharing::queue::{Load, Queue},
 };
 
+/// A task that still runs this long after it submitted a job may be waiting for it. One that submits its successor and
+/// exits must neither hand on its room nor be stopped by a budget. The second makes this number part of the rules.
+pub(crate) const CHILD_WAIT_MS: u64 = 3_000;
+
 /// A job's right to capacity, apart from fair share. A reservation yields to a higher precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Precedence {

@@ -19,7 +19,7 @@ use scheduler::{
 };
 
 use crate::{
-    commands, definitions,
+    commands, definitions, launches,
     line::{Line, milliseconds, positions},
     render, schedules,
 };
@@ -97,6 +97,14 @@ impl World {
             self.state = swapped;
         }
         result
+    }
+
+    /// Applies many commands without checking the state after each.
+    pub fn repeat(&mut self, lines: impl Iterator<Item = String>) {
+        for text in lines {
+            let command = commands::read(&text, &self.state).unwrap();
+            self.apply(command);
+        }
     }
 
     fn apply(&mut self, command: command::Command) -> String {
@@ -377,6 +385,7 @@ impl World {
                     state.work_for_a_machine(pool, group, state.time_ms()).1
                 )
             }
+            "launches" => launches::describe(&state),
             "pools" => {
                 let pool = state.pool(line.get("name").unwrap_or_default());
                 let Some(proto::v1::Pool {

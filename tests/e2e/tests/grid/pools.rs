@@ -140,3 +140,38 @@ fn the_size_of_a_machine_follows_the_tasks_within_a_shared_limit() {
     assert!(pool["shared_limit"].is_null());
     assert!(pool["groups"][0]["price"].is_null());
 }
+
+#[test]
+fn a_job_that_needs_the_whole_shared_limit_lets_others_pass_until_it_can_start() {
+    let grid = Grid::start(Options {
+        workers: 0,
+        cpus: 1,
+        ..Options::default()
+    });
+    grid.shell(
+        "millgrid pool create small --max 9 --cpus 2 --boot 1s --shared-limit all=8 &&
+         millgrid pool create large --max 9 --cpus 8 --boot 1s --shared-limit all",
+    )
+    .ok();
+
+    let program = grid.bare_command().get_program().to_owned();
+    let variable = format!("mg={}", program.to_str().unwrap());
+    let script = "until [ -e go ]; do sleep 0.1; done; $mg run --time 1h -- true";
+    let driver = grid.submit_shell(&["--env", &variable], script);
+    grid.wait_for_state(driver, "running", SHORT_TIMEOUT);
+
+    let large = grid.submit(&["--cpus", "8", "--", "true"]);
+    let explain = |id: u64| grid.millgrid(["explain", &id.to_string()]).ok().stdout;
+    until("the large job has a reservation", SHORT_TIMEOUT, || {
+        explain(large).contains("room is reserved for it")
+    });
+
+    let long = grid.submit(&["--time", "1h", "--", "true"]);
+    let short = grid.submit(&["--time", "30s", "--", "true"]);
+    grid.succeeds(short, SHORT_TIMEOUT);
+    assert!(explain(long).contains(&format!("reserved for job {large}")));
+
+    std::fs::write(grid.file("go"), "").unwrap();
+    grid.succeeds(driver, SHORT_TIMEOUT);
+    grid.succeeds(large, SHORT_TIMEOUT);
+}

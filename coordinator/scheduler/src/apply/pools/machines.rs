@@ -59,6 +59,9 @@ impl Transition<'_> {
     /// Auto Scaling group may replace a machine by itself.
     pub fn name_machine(&mut self, named: &NameMachine) -> Outcome {
         let state = &mut *self.state;
+        if state.knows_worker_better(named) {
+            return Outcome::Count(0);
+        }
         let Some(pool) = state.pools.get_mut(&*named.pool) else {
             return Outcome::Count(0);
         };
@@ -112,6 +115,7 @@ impl Transition<'_> {
         }
 
         self.state.pool_of_machine_mut(name).machines[name].retired = true;
+        self.state.note_failed_start(name, &retire.reason);
         Outcome::Count(1)
     }
 
@@ -191,6 +195,14 @@ impl State {
             pool.learn(name, descriptor, self.time_ms, self.rules);
         }
         is_retired
+    }
+
+    /// Whether a machine without a group has joined before the fleet's report, which may only guess the worker's name.
+    fn knows_worker_better(&self, named: &NameMachine) -> bool {
+        self.has(Feature::BoundedOverruns)
+            && self
+                .find_pool_machine(&named.machine)
+                .is_some_and(|machine| machine.group.is_empty() && machine.joined)
     }
 
     /// Takes the next machine's name, which is never issued again.

@@ -1,10 +1,13 @@
 //! The turn of one multi-node job: it takes hosts, has machines started, or has capacity freed for them.
 
+mod shared_limit;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
 
+use self::shared_limit::ready_room;
 use super::{
     GangDemand, JOBS, WantedLaunch,
     sources::{Host, Source, booting_hosts},
@@ -19,7 +22,7 @@ use crate::{
         reservations::{Contender, PlannedReservation},
     },
     resources::{
-        pools::{Clearing, PoolCapacity, Size, avoided_pools},
+        pools::{PoolCapacity, Size, avoided_pools},
         session::Session,
     },
 };
@@ -148,9 +151,13 @@ impl<'s> Survey<'s> {
         self.demand
     }
 
-    /// Finds a job's nodes in the first way that works: on free hosts, with a launch, by draining machines under a shared limit,
+    /// Finds a job's nodes in the first way that works: on free hosts, with a launch, by stopping machines under a shared limit,
     /// or by replacing idle machines of a full pool.
     pub fn serve(&mut self, id: u64, job: &'s Job) {
+        if job.settings.nodes() == 0 {
+            return self.serve_task(id);
+        }
+
         let contender = self.planner.contender(id, &job.settings.requirements);
         if !self.lacks_only_nodes(&contender, job) {
             return;
@@ -183,15 +190,15 @@ impl<'s> Survey<'s> {
             return;
         }
 
-        let is_short_everywhere = zones.iter().all(|zone| zone.all < nodes);
-        if is_short_everywhere
-            && self.demand.drains.is_none()
-            && self.clear_limit(&contender, &options)
+        if let Some(reservation) = reservation
+            && let Some(room) = ready_room(reservation)
+            && self.exceeds_limit(room)
         {
-            return;
+            return self.clear_limit(&reservation.holder, room);
         }
 
         // Without a reservation, a job waits for the machines that a zone has, if they are enough.
+        let is_short_everywhere = zones.iter().all(|zone| zone.all < nodes);
         let may_choose_site = reserved_site.is_none() && is_short_everywhere;
         let ready_site = reservation.and_then(site_if_ready);
         for option in &options {
@@ -406,51 +413,6 @@ impl<'s> Survey<'s> {
         if held_from == HeldFrom::LaterGangsAndTasks {
             *held_from_tasks += option.missing;
         }
-    }
-
-    /// Has machines drained for a job that only a shared limit keeps from its launch. Returns whether that frees enough.
-    fn clear_limit(&mut self, job: &Contender, options: &[LaunchOption<'s>]) -> bool {
-        let smallest = options
-            .iter()
-            .filter(|option| self.lacks_only_shared_limit(option))
-            .min_by_key(|option| option.source.group.cpu_milli());
-        let Some(option) = smallest else {
-            return false;
-        };
-        let source = option.source;
-        if self.is_overtaken(job, source) {
-            return false;
-        }
-
-        let free_hosts = option
-            .hosts
-            .free
-            .iter()
-            .map(|position| &self.hosts[*position]);
-        let spared: Vec<u64> = free_hosts.filter_map(|host| host.session).collect();
-        let need = (
-            source.pool,
-            source.group.cpu_milli() * u64::from(option.missing),
-        );
-        let state = self.planner.state;
-        let Some(drains) = state.clearing(job.job, need, &self.capacity, &spared, self.now_ms)
-        else {
-            return false;
-        };
-
-        self.demand.drains = Some(drains);
-        self.hold(option, HeldFrom::LaterGangsAndTasks);
-        true
-    }
-
-    /// Whether an option's pool has a shared limit, enough places, and no recent failure of such a launch.
-    fn lacks_only_shared_limit(&self, option: &LaunchOption) -> bool {
-        let source = option.source;
-        let distrusted_since_ms = self.now_ms.saturating_sub(Clearing::DISTRUST_MS);
-
-        source.pool.shared_limit.is_some()
-            && option.missing <= self.places(source)
-            && option.missing <= source.largest_launch(distrusted_since_ms)
     }
 
     /// Whether an option could be launched if its pool had more free places, and no earlier task would take them.

@@ -6,18 +6,13 @@ use std::collections::BTreeSet;
 use proto::internal::MachinePurpose;
 
 use super::waiting::{Batch, Kind};
-use crate::{
-    State,
-    resources::pools::{Clearing, PURPOSE_JOBS, PoolCapacity, Size},
-};
+use crate::resources::pools::{PURPOSE_JOBS, PoolCapacity, Size};
 
 /// A machine that does twice the work may cost 3.5% more for each task. Prices are almost linear in size, so this
 /// decides for fewer machines, which have fewer disks and downloads.
 const SCALE_EXPONENT: f64 = 0.05;
 /// The looks at a batch after which the rest is left to the next decision.
 const STEPS: usize = 200_000;
-/// The tasks of one decision for which drains are considered.
-const CLEARING_TRIES: usize = 4;
 
 /// The machines that have been chosen so far.
 #[derive(Debug, Clone)]
@@ -82,79 +77,15 @@ impl<'s> Basket<'s> {
     /// Adds machines for the tasks, the most valuable first, and returns whether there was capacity for all.
     pub fn add_largest_first(&mut self, kinds: &[Kind], mut batches: Vec<Batch>) -> bool {
         batches.sort_by(|one, other| kinds[other.kind].value.total_cmp(&kinds[one.kind].value));
+        self.add_in_turn(kinds, batches)
+    }
 
+    /// Adds machines for the tasks in their order, and returns whether there was capacity for all.
+    pub fn add_in_turn(&mut self, kinds: &[Kind], mut batches: Vec<Batch>) -> bool {
         for first in 0..batches.len() {
             self.serve_first(kinds, &mut batches[first..]);
         }
         batches.iter().all(|batch| batch.tasks == 0)
-    }
-
-    /// Adds machines for the tasks in their order. The first task that a shared limit keeps from any suitable machine
-    /// takes the limit's free capacity from the later ones, and has machines drained, if its size is `trusted` to start.
-    pub fn add_in_turn(
-        &mut self,
-        state: &State,
-        kinds: &[Kind],
-        mut batches: Vec<Batch>,
-        trusted: &[bool],
-        now_ms: u64,
-    ) -> Vec<Clearing> {
-        let mut clearings = Vec::new();
-        let mut decided_limits = BTreeSet::new();
-        let mut tries = 0;
-
-        for first in 0..batches.len() {
-            self.serve_first(kinds, &mut batches[first..]);
-            let batch = batches[first];
-            if batch.tasks == 0 || self.steps >= STEPS || tries >= CLEARING_TRIES {
-                continue;
-            }
-
-            let kind = &kinds[batch.kind];
-            let Some(size) = self.smallest_beyond_limit(kind, trusted) else {
-                continue;
-            };
-            let limit = size.pool.limit_name();
-            if decided_limits.contains(&limit) {
-                continue;
-            }
-            let Some(job) = state.jobs.get(batch.job) else {
-                continue;
-            };
-            tries += 1;
-
-            // The task can wait for a suitable machine, so nothing under this limit is drained for later tasks.
-            if self.has_machine_for(kind)
-                || state.has_machine_for(job, kind.requirements, size.pool, now_ms)
-            {
-                decided_limits.insert(limit);
-                continue;
-            }
-
-            let need = (size.pool, size.group.cpu_milli());
-            if let Some(clearing) = state.clearing(batch.job, need, &self.capacity, &[], now_ms) {
-                decided_limits.insert(limit);
-                self.capacity.take(size.name, size.pool, size.group, 1);
-                clearings.push(clearing);
-            }
-        }
-        clearings
-    }
-
-    fn has_machine_for(&self, kind: &Kind) -> bool {
-        self.machines
-            .iter()
-            .any(|machine| kind.shapes[machine.size].is_some())
-    }
-
-    /// The smallest size for a kind that nothing but a shared limit could keep from growing.
-    fn smallest_beyond_limit(&self, kind: &Kind, trusted: &[bool]) -> Option<&'s Size<'s>> {
-        let sizes = self.sizes;
-        (0..sizes.len())
-            .filter(|at| kind.shapes[*at].is_some() && self.max_requests[*at] > 0 && trusted[*at])
-            .map(|at| &sizes[at])
-            .filter(|size| self.capacity.places(size.name, size.pool) > 0)
-            .min_by_key(|size| (size.group.cpu_milli(), size.price))
     }
 
     /// Adds machines until the first batch is placed or no size has capacity. Tasks of later batches fill the gaps.

@@ -39,7 +39,8 @@ impl State {
         supplies: &[Supply],
     ) -> Option<&str> {
         let session = self.sessions.get(&id)?;
-        if self.oldest_grant_ms(session)? <= since_ms {
+        let grants_ms = self.leases_on(session).map(|(.., lease)| lease.granted_ms);
+        if grants_ms.min()? <= since_ms {
             return None;
         }
 

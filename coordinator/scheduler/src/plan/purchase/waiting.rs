@@ -34,8 +34,7 @@ const STALLED_BOOTS: u64 = 2;
 
 /// Tasks with the same requirements.
 #[derive(Debug)]
-pub(super) struct Kind<'s> {
-    pub requirements: &'s Requirements,
+pub(super) struct Kind {
     /// A task's resources on each size of machine that may be started for it.
     pub shapes: Vec<Option<Shape>>,
     /// A task's hourly cost on the size that suits it best, when that is full of such tasks.
@@ -62,8 +61,8 @@ pub(super) struct Batch {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Waiting<'s> {
-    pub kinds: Vec<Kind<'s>>,
+pub(super) struct Waiting {
+    pub kinds: Vec<Kind>,
     /// The tasks that should get machines now.
     pub due: Vec<Batch>,
     /// The tasks that can wait for the machines that there are.
@@ -109,12 +108,12 @@ struct Survey<'s, 'a> {
     tasks: u64,
     /// The jobs that lack a machine, and not a quota or a place below their own limit.
     jobs: BTreeSet<u64>,
-    found: Waiting<'s>,
+    found: Waiting,
 }
 
-impl<'s> Waiting<'s> {
+impl Waiting {
     /// The tasks that a filled plan has left for want of room.
-    pub fn find(
+    pub fn find<'s>(
         mut planner: Planner<'s>,
         sizes: &[Size<'s>],
         capacities: &[u32],
@@ -132,6 +131,15 @@ impl<'s> Waiting<'s> {
 
         let unplaced_victims = planner.place_victims();
         planner.walk(|planner, head, offered| survey.take(planner, head, offered));
+
+        // These jobs may stand behind one with the same requirements that a reservation keeps out.
+        for head in planner.awaited_heads() {
+            let pending = planner.pending(&head);
+            if pending > 0 && !survey.jobs.contains(&head.job_id()) {
+                survey.take(&mut planner, &head, pending.into());
+            }
+        }
+
         for job_id in unplaced_victims {
             survey.add_victim(&planner, job_id);
         }
@@ -184,7 +192,7 @@ impl<'s> Waiting<'s> {
     }
 }
 
-impl Kind<'_> {
+impl Kind {
     /// The further tasks that must run at once for the queued work to end within the backlog.
     fn tasks_worth_machines(&self, service: &Service, now_ms: u64) -> u64 {
         let stall_ms = self.backlog_ms.max(STALLED_BOOTS * self.boot_ms);
@@ -293,8 +301,10 @@ impl<'s> Survey<'s, '_> {
     }
 
     fn add(&mut self, planner: &Planner, batch: Batch, urgency: Urgency) {
-        let wait_ms = planner.state.waited_ms(planner.job(batch.job), self.now_ms);
-        self.found.note_wait(wait_ms);
+        let state = planner.state;
+        let age_ms = state.wall_ms.abs_diff(planner.job(batch.job).created_ms);
+        let since_entry_ms = self.now_ms.saturating_sub(state.time_ms);
+        self.found.note_wait(age_ms.saturating_add(since_entry_ms));
 
         if urgency == Urgency::Urgent {
             self.found.kinds[batch.kind].urgent += batch.tasks;
@@ -331,7 +341,7 @@ impl<'s> Survey<'s, '_> {
         planner: &Planner<'s>,
         job_id: u64,
         requirements: &'s Requirements,
-    ) -> Option<Kind<'s>> {
+    ) -> Option<Kind> {
         // A pool whose places are reserved for another job doesn't grow for this one.
         let contender = planner.contender(job_id, requirements);
         let mut shapes = shapes_on(self.sizes, requirements);
@@ -352,7 +362,6 @@ impl<'s> Survey<'s, '_> {
         let countable = fits.map(|fit| fit.tasks).sum::<u64>() + 1;
 
         Some(Kind {
-            requirements,
             shapes,
             value: cheapest.cost_per_task,
             run_ms: run_time(planner.job(job_id), self.now_ms),

@@ -7,13 +7,10 @@ use crate::{
     State,
     plan::{Planner, Worker, lanes::Head},
     resources::{requirements::Requirements, shape::Shape},
-    sharing::reservations::Precedence,
+    sharing::reservations::{CHILD_WAIT_MS, Precedence},
     state::indexes::{QueuePosition, turn_of},
 };
 
-/// A task that still runs this long after it submitted a job may be waiting for it. One that submits its successor and
-/// exits must not hand on its room.
-const CHILD_WAIT_MS: u64 = 3_000;
 /// The most jobs that a plan looks at, of those that the tasks of one job have submitted.
 const CHILDREN: usize = 64;
 /// The most such jobs in all.
@@ -92,6 +89,8 @@ pub(crate) struct Barriers {
     pub of_limit: Option<Barrier>,
     /// The reservation of a pool's free places.
     pub of_places: Option<Barrier>,
+    /// The reservation of a shared limit's free CPUs.
+    pub of_shared_limit: Option<Barrier>,
 }
 
 impl State {
@@ -127,10 +126,14 @@ impl State {
             }
         }
 
+        let of_shared_limit = planner.barrier_of_shared_limit(&job);
         Barriers {
             by_session,
             of_limit: planner.barrier_of_limit(&job),
-            of_places: planner.barrier_of_places(&job),
+            of_places: planner
+                .barrier_of_places(&job)
+                .filter(|_| of_shared_limit.is_none()),
+            of_shared_limit,
         }
     }
 }
@@ -189,6 +192,28 @@ impl<'s> Planner<'s> {
             .filter(|pool| self.state.fits_machine(job.job, pool))
             .find_map(|pool| self.keeper_of_places(job, pool))?;
         Some(self.as_barrier(job, reservation))
+    }
+
+    /// The first reservation that keeps the CPUs of a suitable pool's shared limit from a job.
+    fn barrier_of_shared_limit(&self, job: &Contender) -> Option<Barrier> {
+        let pools = self.state.pools.keys();
+        for pool in pools.filter(|pool| self.state.fits_machine(job.job, pool)) {
+            // Once a reservation waits for no more tasks, its machines are about to be started.
+            let starting = self.reserving.held.iter().find(|reservation| {
+                let choice = &reservation.choice;
+                !choice.awaits_tasks
+                    && choice.counts_on_limit_of(pool)
+                    && !self.passes(job, reservation)
+            });
+
+            let keeper = starting
+                .map(|reservation| &**reservation)
+                .or_else(|| self.keeper_of_places(job, pool));
+            if let Some(keeper) = keeper.filter(|keeper| keeper.choice.counts_on_limit_of(pool)) {
+                return Some(self.as_barrier(job, keeper));
+            }
+        }
+        None
     }
 
     /// Describes a reservation for a job that it keeps out.
@@ -443,6 +468,15 @@ impl<'s> Planner<'s> {
                 self.place(&head, pending.into());
             }
         }
+    }
+
+    /// The jobs that tasks in the way of a reservation may be waiting for, without multi-node jobs.
+    pub(in crate::plan) fn awaited_heads(&self) -> Vec<Head<'s>> {
+        let children = self.reserving.children.iter();
+        children
+            .filter_map(|id| self.head_of(*id, None))
+            .filter(|head| self.is_open(head.bucket) && !head.is_multi_node())
+            .collect()
     }
 
     /// The jobs with a reservation, and then those that the tasks in their way have submitted.

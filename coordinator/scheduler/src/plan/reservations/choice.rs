@@ -4,7 +4,14 @@ use std::cmp::Reverse;
 
 use proto::internal::Reservation;
 
-use super::{Clock, Contender, PlannedReservation, Start};
+use super::{
+    Clock, Contender, PlannedReservation, Start,
+    candidate::{
+        Candidate, MAX_SPARES_IF_FAR, MAX_SPARES_IF_NEAR, MAX_SPARES_IF_UNKNOWN, SessionCapacity,
+        StartRank,
+    },
+    shared_limit::{LimitRoom, LimitedPool},
+};
 use crate::{
     plan::{
         Planner, Worker,
@@ -18,18 +25,11 @@ use crate::{
     },
 };
 
-/// The spare workers that a search compares once it has found a near start.
-const MAX_SPARES_IF_NEAR: usize = 32;
-/// The spare workers that a search compares once it has found a far start.
-const MAX_SPARES_IF_FAR: usize = 256;
-/// The spare workers that a search compares while it has found no start.
-const MAX_SPARES_IF_UNKNOWN: usize = 2_048;
-
 /// The room of a reservation.
 #[derive(Debug, Clone)]
 pub(in crate::plan) struct Choice {
     pub start: Start,
-    /// Only a multi-node job has a site.
+    /// A single task has a site only if it needs a machine under a shared limit.
     site: Option<ChosenSite>,
     /// Sorted. Some may be missing from the plan.
     pub sessions: Vec<u64>,
@@ -39,6 +39,10 @@ pub(in crate::plan) struct Choice {
     needs_places: bool,
     /// Some of the room is still in use.
     pub awaits_tasks: bool,
+    /// Present if the site's pool has a shared limit.
+    pub limit_room: Option<LimitRoom>,
+    /// A shared limit has room for the job only once other machines have stopped.
+    is_behind_limit: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -63,12 +67,18 @@ impl Choice {
             workers: Vec::new(),
             needs_places: false,
             awaits_tasks: true,
+            limit_room: None,
+            is_behind_limit: false,
         }
     }
 
     pub fn site_name(&self) -> Option<SiteName<'_>> {
         let ChosenSite { pool, zone } = self.site.as_ref()?;
         Some(SiteName { pool, zone })
+    }
+
+    fn has_known_start(&self) -> bool {
+        self.start.is_known()
     }
 
     /// The positions of the chosen workers.
@@ -86,51 +96,19 @@ impl Choice {
 
     /// Whether the job counts on a pool's free places, but can't have its machines started yet.
     pub fn keeps_places_of(&self, pool: &str) -> bool {
-        self.needs_places && self.awaits_tasks && self.is_in_pool(pool)
+        self.needs_places
+            && self.awaits_tasks
+            && (self.is_in_pool(pool) || self.counts_on_limit_of(pool))
+    }
+
+    /// Whether the job counts on the free CPUs of a pool's shared limit.
+    pub fn counts_on_limit_of(&self, pool: &str) -> bool {
+        let mut kept_pools = self.limit_room.iter().flat_map(|room| &room.kept_pools);
+        kept_pools.any(|name| **name == *pool)
     }
 
     fn is_in_pool(&self, pool: &str) -> bool {
         self.site.as_ref().is_some_and(|site| site.pool == pool)
-    }
-}
-
-/// Room for one task or node.
-struct Candidate {
-    start: Start,
-    /// Absent for a free place in a pool.
-    on: Option<SessionCapacity>,
-    /// A machine must be started. Any worker only has to give up its place.
-    is_place: bool,
-}
-
-/// The capacity that is needed on a session's worker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct SessionCapacity {
-    session: u64,
-    shape: Shape,
-}
-
-impl Candidate {
-    fn on_worker(session: u64, shape: Shape, start: Start) -> Self {
-        Self {
-            start,
-            on: Some(SessionCapacity { session, shape }),
-            is_place: false,
-        }
-    }
-
-    /// The candidate's rank, given the sorted sessions that the job has reserved so far. Taking a free place is no move.
-    fn rank(&self, clock: &Clock, current: &[u64]) -> StartRank {
-        let is_current = self
-            .on
-            .is_none_or(|on| current.binary_search(&on.session).is_ok());
-        StartRank::new(clock, &self.start, is_current)
-    }
-
-    /// Whether the capacity is still in use, or nobody knows when it comes.
-    fn awaits_tasks(&self, now: Start) -> bool {
-        let is_busy_worker = self.on.is_some() && self.start != now;
-        is_busy_worker || !self.start.is_known()
     }
 }
 
@@ -144,34 +122,15 @@ struct Places {
     refillable: usize,
 }
 
-/// The order in which starts are preferred. The best is the least.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct StartRank {
-    is_far: bool,
-    /// A reservation with a near start moves only to a certain one: by guesses alone it would follow the youngest tasks for
-    /// ever.
-    moves_on_a_guess: bool,
-    due_ms: u64,
-    moves: bool,
-}
-
-impl StartRank {
-    fn new(clock: &Clock, start: &Start, is_current: bool) -> Self {
-        let is_near = clock.is_near(start);
-        Self {
-            is_far: !is_near,
-            moves_on_a_guess: is_near && !is_current && !start.is_certain,
-            due_ms: start.due_ms,
-            moves: !is_current,
-        }
-    }
-}
-
 /// The order in which sites are preferred. The best is the least.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SiteRank {
     /// Machines were started for the job in this site, and it waits for no task there.
     is_launched: Reverse<bool>,
+    is_far: bool,
+    is_unknown: bool,
+    /// No machine is stopped for a job that can start about as soon without that.
+    is_behind_limit: bool,
     start: StartRank,
     workers: Reverse<usize>,
 }
@@ -185,7 +144,15 @@ impl<'s> Planner<'s> {
     ) -> Vec<Site<'s>> {
         let requirements = holder.requirements;
         if !holder.is_multi_node() {
-            return Vec::from_iter(self.site_for_task(requirements));
+            let mut sites = Vec::from_iter(self.site_for_task(requirements));
+
+            // The room that machines have given up stays the job's until its own has joined.
+            if let Some(name) = self.stored_site(holder.job)
+                && !name.pool.is_empty()
+            {
+                add_site(&mut sites, name);
+            }
+            return sites;
         }
 
         let mut sites = self.sites(requirements).to_vec();
@@ -244,21 +211,35 @@ impl<'s> Planner<'s> {
     ) -> Option<Choice> {
         let current_site = stored.map(site_of);
         let current_sessions = stored.map_or(&[][..], |stored| &stored.sessions);
-
-        let choices = sites.iter().filter_map(|site| {
+        let ranked_choice_in = |site: &Site| {
             let choice = self.choose_in(holder, clock, site, current_sessions)?;
-            Some((site, choice))
-        });
-        let (_, best) = choices.min_by_key(|(site, choice)| {
             let has_launch =
                 holder.is_multi_node() && self.launch_site(holder.job) == Some(site.name);
-            let is_current = current_site == Some(site.name);
-            SiteRank {
+            let rank = SiteRank {
                 is_launched: Reverse(has_launch && !choice.awaits_tasks),
-                start: StartRank::new(clock, &choice.start, is_current),
+                is_far: !clock.is_near(&choice.start),
+                is_unknown: !choice.start.is_known(),
+                is_behind_limit: choice.is_behind_limit,
+                start: StartRank::new(clock, &choice.start, current_site == Some(site.name)),
                 workers: Reverse(site.workers.len()),
-            }
-        })?;
+            };
+            Some((rank, choice))
+        };
+
+        let mut choices: Vec<(SiteRank, Choice)> =
+            sites.iter().filter_map(ranked_choice_in).collect();
+
+        let has_near_start = choices.iter().any(|(rank, _)| !rank.is_far);
+        if !has_near_start
+            && let Some(site) = self.site_behind_limit(holder)
+            && sites.iter().all(|other| other.name.pool != site.name.pool)
+        {
+            choices.extend(ranked_choice_in(&site));
+        }
+
+        let (_, best) = choices
+            .into_iter()
+            .min_by(|(one, _), (other, _)| one.cmp(other))?;
         Some(best)
     }
 
@@ -295,6 +276,15 @@ impl<'s> Planner<'s> {
 
         let mut candidates = self.worker_candidates(holder, clock, site, current);
         let mut places = self.places(holder, clock, site.name);
+        let limited = self.limited_pool(holder, site.name);
+        if limited.is_none() && !holder.is_multi_node() {
+            places.free.clear();
+        }
+
+        let within_limit = limited
+            .as_ref()
+            .map_or(usize::MAX, LimitedPool::free_places);
+        let beyond_limit = places.free.split_off(within_limit.min(places.free.len()));
         candidates.extend(places.free);
 
         // Other machines are replaced only for nodes that have no other prospect.
@@ -309,8 +299,32 @@ impl<'s> Planner<'s> {
         candidates.extend(places.occupied.into_iter().take(replaced));
 
         candidates.sort_by_key(|candidate| candidate.rank(clock, current));
-        let chosen = candidates.get(..wanted)?;
-        Some(self.choice_of(holder, clock, site.name, chosen))
+        let Some(limited) = limited else {
+            return Some(self.choice_of(holder, clock, site.name, candidates.get(..wanted)?));
+        };
+
+        let choose_among = |candidates: &[Candidate]| {
+            let mut chosen = candidates.get(..wanted)?.to_vec();
+            let room = self.make_room(holder, clock, &limited, &mut chosen, current)?;
+            Some(Choice {
+                limit_room: Some(room),
+                is_behind_limit: chosen.len() > wanted,
+                ..self.choice_of(holder, clock, site.name, &chosen)
+            })
+        };
+        let within_limit = choose_among(&candidates);
+        let has_prospect = within_limit.as_ref().is_some_and(Choice::has_known_start);
+        if has_prospect || beyond_limit.is_empty() {
+            return within_limit;
+        }
+
+        // Machines of the limit's other pools, too, make way only for nodes that have no other prospect.
+        let prospects = candidates.partition_point(|candidate| candidate.start.is_known());
+        candidates.splice(prospects..prospects, beyond_limit);
+        match choose_among(&candidates) {
+            Some(choice) if choice.has_known_start() => Some(choice),
+            without_prospect => within_limit.or(without_prospect),
+        }
     }
 
     /// Combines the `chosen` candidates, which start when the last of them is free.
@@ -330,7 +344,8 @@ impl<'s> Planner<'s> {
         choice.awaits_tasks = chosen.iter().any(|candidate| candidate.awaits_tasks(now));
 
         let is_nowhere = site.pool.is_empty() && chosen.is_empty();
-        if holder.is_multi_node() && !is_nowhere {
+        let has_site = holder.is_multi_node() || !site.pool.is_empty();
+        if has_site && !is_nowhere {
             choice.site = Some(ChosenSite {
                 pool: site.pool.to_owned(),
                 zone: site.zone.to_owned(),
@@ -431,21 +446,18 @@ impl<'s> Planner<'s> {
             .filter(|(_, machine)| !machine.retired)
             .filter_map(|(name, machine)| state.session_on(name, machine))
             .collect();
-        let to_come = state.machines_to_come(site.pool, site.zone, holder.requirements);
-        let useful_places = to_come.min(holder.requirements.nodes) as usize;
-        let free_places = (pool.max as usize)
-            .saturating_sub(sessions.len())
-            .min(useful_places);
+        let unoccupied = (pool.max as usize).saturating_sub(sessions.len());
+        let useful_places = if holder.is_multi_node() {
+            let to_come = state.machines_to_come(site.pool, site.zone, holder.requirements);
+            to_come.min(holder.requirements.nodes) as usize
+        } else {
+            unoccupied.min(1)
+        };
+        let free_places = unoccupied.min(useful_places);
 
         let start = self.start_of_new_machine(holder, clock, site.pool, pool);
         let mut places = Places {
-            free: (0..free_places)
-                .map(|_| Candidate {
-                    start,
-                    on: None,
-                    is_place: true,
-                })
-                .collect(),
+            free: vec![Candidate::place(start); free_places],
             occupied: Vec::new(),
             refillable: useful_places - free_places,
         };
@@ -472,11 +484,7 @@ impl<'s> Planner<'s> {
             return Start::UNKNOWN;
         }
 
-        Start {
-            due_ms: clock.now_ms + pool.boot_ms.max(1),
-            is_certain: false,
-            ..Start::at(clock.now_ms)
-        }
+        Start::after_boot(clock.now_ms, pool.boot_ms)
     }
 
     /// The place of a session's machine, which is free once the worker is idle. `None` if the job can use the worker itself, or
@@ -493,19 +501,25 @@ impl<'s> Planner<'s> {
             return None;
         }
 
+        Some(self.whole_worker(holder, clock, session_id))
+    }
+
+    /// A worker that is reserved whole, so that its machine can be stopped.
+    pub(super) fn whole_worker(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+        session_id: u64,
+    ) -> Candidate {
+        let session = &self.state.sessions[&session_id];
         let worker = match self.position_of(session_id) {
             Some(position) => &self.workers[position],
             None => &Worker::of(session_id, session),
         };
-        let whole_worker = session.descriptor.capacity;
-        Some(Candidate {
-            start: self.start_on(holder, clock, worker, &whole_worker),
-            on: Some(SessionCapacity {
-                session: session_id,
-                shape: whole_worker,
-            }),
-            is_place: true,
-        })
+
+        let capacity = session.descriptor.capacity;
+        let start = self.start_on(holder, clock, worker, &capacity);
+        Candidate::occupied_place(session_id, capacity, start)
     }
 
     /// Whether a pool has started a machine for other work since a reservation that still waits for tasks, and the machine has
@@ -523,7 +537,7 @@ impl<'s> Planner<'s> {
             && launched_for != Some(reservation.holder.job)
     }
 
-    fn machine_of(&self, descriptor: &WorkerDescriptor) -> Option<&'s Machine> {
+    pub(super) fn machine_of(&self, descriptor: &WorkerDescriptor) -> Option<&'s Machine> {
         let pool = self.state.pools.get(&*descriptor.pool)?;
         pool.machines.get(&pool.machine_of(descriptor)?)
     }

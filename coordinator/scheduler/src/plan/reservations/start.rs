@@ -46,6 +46,15 @@ impl Start {
         }
     }
 
+    /// The start on a machine that begins to boot now.
+    pub fn after_boot(now_ms: u64, boot_ms: u64) -> Self {
+        Self {
+            due_ms: now_ms + boot_ms.max(1),
+            is_certain: false,
+            ..Self::at(now_ms)
+        }
+    }
+
     pub fn is_known(&self) -> bool {
         self.due_ms < u64::MAX
     }

@@ -48,6 +48,12 @@ impl Pool {
             .map_or(u64::MAX, |limit| u64::from(limit.max_cpus()) * 1_000)
     }
 
+    /// The CPUs of the machines that are not retired.
+    pub fn kept_cpu_milli(&self) -> u64 {
+        let kept = self.machines.values().filter(|machine| !machine.retired);
+        kept.map(|machine| self.cpu_milli_of(machine)).sum()
+    }
+
     fn used_cpu_milli(&self) -> u64 {
         match &*self.groups {
             [only] => only.cpu_milli() * self.machines.len() as u64,
@@ -77,8 +83,10 @@ impl<'s> PoolCapacity<'s> {
             if let Some(limit) = pool.limit_name() {
                 *capacity.used_cpu_milli.entry(limit).or_default() += pool.used_cpu_milli();
             }
-            if let Some(count) = held.get(&**name) {
-                capacity.take(name, pool, &pool.groups[0], *count);
+            if let Some(count) = held.get(&**name)
+                && let Some(largest) = pool.groups.iter().max_by_key(|group| group.cpu_milli())
+            {
+                capacity.take(name, pool, largest, *count);
             }
         }
         capacity

@@ -1,4 +1,4 @@
-//! Launches: the machines that a pool requests together for a multi-node job, and the zones that failed to deliver them.
+//! Launches: the machines that a pool requests together for one job, and the zones that failed to deliver them.
 
 pub use proto::internal::state_header::{Launch, Shortage};
 
@@ -7,6 +7,9 @@ use crate::{
     State,
     resources::{requirements::Requirements, session::WorkerDescriptor},
 };
+
+/// No machine makes way for one of a group whose start has failed within this time, since a quota would refuse it again.
+const DISTRUST_MS: u64 = 3_600_000;
 
 impl Machine {
     /// Whether the machine's worker has yet to join.
@@ -38,6 +41,32 @@ impl Pool {
         self.shortages
             .iter()
             .filter(move |one| one.group == group && (one.zone == zone || one.zone.is_empty()))
+    }
+
+    /// Whether a group has lately failed to start this many machines or fewer, and has brought up none since.
+    pub fn has_failed_lately(&self, group: &Group, count: u32, now_ms: u64) -> bool {
+        let is_disproved = |shortage: &Shortage| {
+            let failed_ms = shortage.until_ms.saturating_sub(shortage.rest_ms);
+            self.machines.values().any(|machine| {
+                machine.group == group.name && machine.joined && machine.since_ms > failed_ms
+            })
+        };
+
+        self.shortages.iter().any(|shortage| {
+            *shortage.group == *group.name
+                && shortage.count <= count
+                && now_ms < shortage.until_ms + DISTRUST_MS
+                && !is_disproved(shortage)
+        })
+    }
+
+    /// Whether a machine was requested in a way that lets multi-node jobs in a zone count on it.
+    pub fn has_asked_for(&self, machine: &Machine, zone: &str) -> bool {
+        if machine.launch.is_some() {
+            [zone, ""].contains(&machine.zone())
+        } else {
+            self.metrics
+        }
     }
 
     /// The most machines that a group may be asked for together in a zone: fewer than it has just failed to deliver.
@@ -77,11 +106,7 @@ impl State {
         let mut booting = 0;
         let mut present = 0;
         for (name, machine) in &pool.machines {
-            let is_asked = if machine.launch.is_some() {
-                [zone, ""].contains(&machine.zone())
-            } else {
-                pool.metrics
-            };
+            let is_asked = pool.has_asked_for(machine, zone);
             booting += u32::from(machine.boots() && is_asked && groups.contains(&&*machine.group));
             let session = self
                 .session_on(name, machine)

@@ -226,7 +226,7 @@ impl State {
             let waits = |launch: &Launch| {
                 self.jobs
                     .get(launch.job_id)
-                    .is_some_and(|job| job.counts.pending > 0)
+                    .is_some_and(|job| job.settings.nodes() > 0 && job.counts.pending > 0)
             };
             let starts = |name, machine: &Machine| {
                 !machine.retired
