@@ -10,8 +10,12 @@ mod commands;
 mod definitions;
 #[path = "transcripts/fields.rs"]
 mod fields;
+#[path = "transcripts/full_tables.rs"]
+mod full_tables;
 #[path = "transcripts/gangs.rs"]
 mod gangs;
+#[path = "transcripts/launches.rs"]
+mod launches;
 #[path = "transcripts/line.rs"]
 mod line;
 #[path = "transcripts/render.rs"]

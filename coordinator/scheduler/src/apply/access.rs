@@ -130,14 +130,18 @@ impl State {
         }
     }
 
-    fn admit_role_removal(&self, binding: &RoleBinding) -> Result<(), Rejection> {
-        let RoleBinding { subject, queue, .. } = binding;
+    fn has_binding(&self, binding: &RoleBinding) -> bool {
         let key = (
-            subject.as_str().into(),
-            queue.as_str().into(),
+            binding.subject.as_str().into(),
+            binding.queue.as_str().into(),
             binding.role() as i32,
         );
-        if self.access.roles.contains(&key) {
+        self.access.roles.contains(&key)
+    }
+
+    fn admit_role_removal(&self, binding: &RoleBinding) -> Result<(), Rejection> {
+        let RoleBinding { subject, queue, .. } = binding;
+        if self.has_binding(binding) {
             return Ok(());
         }
 
@@ -149,8 +153,9 @@ impl State {
     fn admit_role_grant(&self, binding: &RoleBinding) -> Result<(), Rejection> {
         check_role(self, binding.role(), &binding.queue)?;
 
+        let is_repeat = self.has(Feature::OneAdmission) && self.has_binding(binding);
         let count = self.access.roles.len();
-        if count >= limits::ROLES {
+        if !is_repeat && count >= limits::ROLES {
             let message = format!("there are {count} roles, which is the limit");
             let hint = "grant roles to groups instead of users";
             return Err(Rejection::exhausted(ErrorReason::TooManyRoles, "", message).hint(hint));
@@ -196,7 +201,8 @@ impl State {
         }
 
         let revocations = &self.access.revocations;
-        if set.lifted && !revocations.contains_key(set.subject.as_str()) {
+        let is_revoked = revocations.contains_key(set.subject.as_str());
+        if set.lifted && !is_revoked {
             let message = format!("`{}` isn't revoked", set.subject);
             let hint = "list the revocations with `millgrid cluster revoke`";
             return Err(Rejection::new(
@@ -208,8 +214,9 @@ impl State {
             .hint(hint));
         }
 
+        let is_repeat = self.has(Feature::OneAdmission) && is_revoked;
         let count = revocations.len();
-        if !set.lifted && count >= limits::REVOCATIONS {
+        if !set.lifted && !is_repeat && count >= limits::REVOCATIONS {
             let message = format!("there are {count} revocations, which is the limit");
             let hint = "lift those of certificates that have expired";
             return Err(

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::{internal::preempt, v1::AttemptKey};
 
 use crate::{
-    State,
+    Feature, State,
     apply::grants::grown_memory_mib,
     job::Job,
     limits,
-    resources::{session::Session, shape::Shape},
+    resources::{licenses::Licenses, session::Session, shape::Shape},
     sharing::{
         preemption::{EvictionRight, RemainingLoad, Victim},
         queue::{Load, Queue},
@@ -21,6 +21,10 @@ pub(super) struct Review<'s> {
     state: &'s State,
     /// The claims of each queue, as a load.
     claimed_loads: BTreeMap<&'s str, Load>,
+    /// The loads of the owners who have claims, including these. Empty under rules that don't count claims for quotas.
+    owner_loads: BTreeMap<OwnerInQueue<'s>, Load>,
+    /// The licenses, of which claims have taken their part. Under older rules they take none.
+    licenses: Licenses,
     claim_counts: BTreeMap<Claimant, u32>,
     /// The effects of the claims that were approved so far.
     approved: ClaimEffects<'s>,
@@ -44,6 +48,21 @@ pub(super) struct VictimTasks {
 struct Claimant {
     job_id: u64,
     grown: Option<u32>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct OwnerInQueue<'s> {
+    queue: &'s str,
+    owner: &'s str,
+}
+
+impl<'s> OwnerInQueue<'s> {
+    fn of(job: &'s Job) -> Self {
+        Self {
+            queue: &job.settings.queue,
+            owner: &job.settings.owner,
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +94,8 @@ impl<'s> Review<'s> {
         let mut review = Self {
             state,
             claimed_loads: BTreeMap::new(),
+            owner_loads: BTreeMap::new(),
+            licenses: state.licenses.clone(),
             claim_counts: BTreeMap::new(),
             approved: ClaimEffects::new(RemainingLoad::of(state)),
         };
@@ -162,16 +183,27 @@ impl<'s> Review<'s> {
     }
 
     /// The number of further tasks that the queue's limits at `load`, the owner's quota and the licenses allow.
-    fn startable_tasks(&self, job: &Job, shape: &Shape, queue: &Queue, load: &Load) -> u64 {
+    fn startable_tasks(&self, job: &'s Job, shape: &Shape, queue: &Queue, load: &Load) -> u64 {
         let owner = &job.settings.owner;
         let licenses = &job.settings.requirements.licenses;
 
         let by_limits = queue.remaining_capacity(load, shape);
         let by_quota = queue
             .quotas
-            .remaining_capacity(owner, &queue.load_of(owner), shape);
-        let by_licenses = self.state.licenses.remaining_capacity(licenses);
+            .remaining_capacity(owner, &self.owner_load(job), shape);
+        let by_licenses = self.licenses.remaining_capacity(licenses);
         by_limits.min(by_quota).min(by_licenses)
+    }
+
+    /// The load of a job's owner in its queue, with their claims.
+    fn owner_load(&self, job: &'s Job) -> Load {
+        let key = OwnerInQueue::of(job);
+        if let Some(load) = self.owner_loads.get(&key) {
+            return *load;
+        }
+
+        let queue = self.state.queues.get(key.queue);
+        queue.map_or_else(Load::default, |queue| queue.load_of(key.owner))
     }
 
     /// Adds the eviction of these attempts for `job` to `effects`; `None` if one of them may not be evicted.
@@ -284,6 +316,15 @@ impl<'s> Review<'s> {
         let load = self.claimed_loads.entry(&job.settings.queue).or_default();
         *load = load.with(shape, count);
         *self.claim_counts.entry(claimant).or_default() += count;
+
+        if self.state.has(Feature::OneAdmission) {
+            let owner_load = self.owner_load(job).with(shape, count);
+            self.owner_loads.insert(OwnerInQueue::of(job), owner_load);
+
+            for _ in 0..count {
+                self.licenses.take(&job.settings.requirements.licenses);
+            }
+        }
     }
 }
 
