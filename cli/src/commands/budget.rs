@@ -24,7 +24,7 @@ const LOGIN_PREFIXES: [&str; 3] = ["token:", "oidc:", "aws:"];
   millgrid budget ls
   millgrid budget rm gpus")]
 pub enum Verb {
-    /// List budgets, with their spending and their next reset
+    /// List budgets, with their spending, their next reset and their allowance for jobs that tasks submit
     Ls,
     /// Create or change a budget; once it is spent, no new task starts
     Set(Set),
@@ -42,7 +42,7 @@ pub struct Set {
     /// The budget's name: letters, digits, `_`, `-` and `.`
     #[arg(value_name = "NAME")]
     name: String,
-    /// The most to spend in one period, in the currency of the pools' prices; with 0, no task starts
+    /// The most to spend in one period, in the currency of the pools' prices; jobs that running tasks submit may cost a tenth more; with 0, no task starts
     #[arg(long, value_name = "AMOUNT", value_parser = money::nanos, allow_hyphen_values = true, required_unless_present = "per")]
     limit: Option<u64>,
     /// The calendar period, in UTC; a week starts on Monday [default: month]

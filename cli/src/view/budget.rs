@@ -24,6 +24,9 @@ pub struct Budget {
     currency: Option<String>,
     per: Option<String>,
     reset_time: Moment,
+    /// The amount that jobs submitted by running tasks may cost beyond the limit; null under rules without that bound.
+    allowance: Option<f64>,
+    allowance_spent: f64,
     #[serde(skip)]
     percent: u64,
 }
@@ -46,6 +49,8 @@ impl From<&v1::Budget> for Budget {
             currency: text(&budget.currency),
             per: budget.period().word(),
             reset_time: moment(budget.reset_time),
+            allowance: budget.allowance_nanos.map(amount),
+            allowance_spent: amount(budget.allowance_spent_nanos),
             percent: budget.spent_percent(),
         }
     }
@@ -64,6 +69,19 @@ impl Budget {
     fn money(&self, amount: f64) -> String {
         money(amount, self.currency.as_deref().unwrap_or_default())
     }
+
+    /// The allowance, and once the limit is reached its use: `1.20 of 5.00 USD`.
+    fn allowance_use(&self) -> Option<String> {
+        let allowance = self.money(self.allowance?);
+        if self.percent < 100 {
+            return Some(allowance);
+        }
+
+        Some(format!(
+            "{} of {allowance}",
+            money(self.allowance_spent, "")
+        ))
+    }
 }
 
 impl Row for Budget {
@@ -77,9 +95,13 @@ impl Row for Budget {
         ("RESETS", |budget| {
             format!("in {}", from_now(budget.reset_time))
         }),
+        ("ALLOWANCE", |budget| {
+            or_dash(budget.allowance_use().as_ref())
+        }),
     ];
     const WIDE: &'static [Column<Self>] = &[("RESETS", |budget| local(budget.reset_time))];
-    const CSV: &'static str = "name scope owner queue limit spent currency per reset_time";
+    const CSV: &'static str =
+        "name scope owner queue limit spent currency per reset_time allowance allowance_spent";
 }
 
 /// One line on how much of a budget is spent, and what follows from that.
@@ -88,7 +110,10 @@ pub fn describe(budget: &v1::Budget) -> String {
     let reset = from_now(view.reset_time);
     let consequence = match view.percent {
         _ if budget.limit_nanos == 0 => "no new task starts until it is raised".to_owned(),
-        100.. => format!("no new task starts until it is raised, or resets in {reset}"),
+        100.. => format!(
+            "no new task starts until it is raised, or resets in {reset}{}",
+            describe_allowance(budget, &view)
+        ),
         _ => format!("it resets in {reset}"),
     };
     let spent = money(view.spent, "");
@@ -100,4 +125,19 @@ pub fn describe(budget: &v1::Budget) -> String {
     format!(
         "budget `{name}` ({subject}) is {percent}% spent, {spent} of {limit} per {per}; {consequence}"
     )
+}
+
+/// A clause on the allowance of a spent budget; empty under rules that have none.
+fn describe_allowance(budget: &v1::Budget, view: &Budget) -> String {
+    let Some(allowance_nanos) = budget.allowance_nanos else {
+        return String::new();
+    };
+
+    match allowance_nanos.saturating_sub(budget.allowance_spent_nanos) {
+        0 => "; its allowance for jobs that tasks submit is used up".to_owned(),
+        left_nanos => format!(
+            "; jobs that running tasks submit may still cost {}",
+            view.money(amount(left_nanos))
+        ),
+    }
 }

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use proto::internal::{Tick, command::Command};
+use scheduler::Feature;
 
 use self::{
     declarations::PoolDeclarations,
@@ -133,9 +134,6 @@ impl Pools {
             {
                 launches::start(context, &mut self.needs, &looks, true);
             }
-            for clearing in self.needs.take_clearings() {
-                drains::clear(context, &mut self.needs, &looks, &clearing);
-            }
         }
         for look in looks.iter().filter(|look| look.terms.metrics) {
             self.needs.publish(context, look);
@@ -207,7 +205,10 @@ impl Pools {
     }
 
     /// Handles the results of one call of the fleet.
-    pub(crate) fn done(&mut self, context: &mut Context, done: Vec<FleetDone>) {
+    pub(crate) fn done(&mut self, context: &mut Context, mut done: Vec<FleetDone>) {
+        if context.state().has(Feature::BoundedOverruns) {
+            done.iter_mut().for_each(assume_worker_name);
+        }
         if let Some(FleetDone {
             order,
             result,
@@ -226,6 +227,18 @@ impl Pools {
     /// The pools' needs and decisions, for answers to callers.
     pub(crate) fn needs(&self) -> &Needs {
         &self.needs
+    }
+}
+
+/// Names the worker of a started machine without a group after the machine, unless the fleet has named it. The name tells the
+/// log that the machine exists and costs money, and the worker's join corrects it.
+fn assume_worker_name(done: &mut FleetDone) {
+    if done.order.task == FleetTask::Start
+        && done.order.group.is_empty()
+        && let Ok(workers) = &mut done.result
+        && workers.is_empty()
+    {
+        workers.push(done.order.machine.clone());
     }
 }
 

@@ -190,6 +190,8 @@ pub(crate) struct RareFields {
     pub fired: [bool; 2],
     /// The cost of the job's attempts on machines with a known price, in billionths of the currency unit.
     pub cost_nanos: u64,
+    /// The spent budget that has stopped a task of this job by blocking that task's children. The job waits for it.
+    pub stalled_by: Option<Arc<str>>,
     /// The number of `outputs` that were reused from earlier jobs.
     pub reused_tasks: u32,
     /// The newest of those jobs; 0: none.

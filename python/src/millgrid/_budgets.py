@@ -25,6 +25,10 @@ class Budget:
     #: `day`, `week` or `month`.
     per: str
     reset_time: datetime.datetime | None
+    #: The amount that jobs submitted by running tasks may cost beyond the limit. `None` on a grid of release 0.3.
+    allowance: float | None = None
+    #: The part of `spent` that counts against the allowance.
+    allowance_spent: float = 0.0
 
     @classmethod
     def of(cls, one: budgets.Budget) -> Budget:
@@ -38,6 +42,8 @@ class Budget:
             currency=one.currency or None,
             per=word(budgets.BudgetPeriod, one.period) or "",
             reset_time=moment(one, "reset_time"),
+            allowance=one.allowance_nanos / 1e9 if one.HasField("allowance_nanos") else None,
+            allowance_spent=one.allowance_spent_nanos / 1e9,
         )
 
 

@@ -1,11 +1,13 @@
 //! Budgets in the API: who sees them, warnings, metrics, and grids with older rules.
 
+use coordinator_core::{FleetDone, FleetHint, Input};
 use proto::internal::{Caller, call_request::Request, call_response::Response};
 use proto::v1::{self, JobSpec, Role, UserRole, WaitReason};
 
 use crate::{
     grid::Grid,
     harness::Harness,
+    pools::{MACHINE, set},
     sample::{self, user},
 };
 
@@ -185,4 +187,42 @@ fn new_commands_and_fields_wait_for_all_coordinators() {
             "{request:?}"
         );
     }
+}
+
+#[test]
+fn a_machine_costs_nothing_until_the_fleet_has_started_it() {
+    let mut harness = Harness::leader();
+    let price = v1::MachinePrice {
+        instance_type: "m".to_owned(),
+        micros_an_hour: 3_600,
+    };
+    let settings = v1::PoolSettings {
+        min: Some(1),
+        max: Some(1),
+        machine: Some(MACHINE),
+        prices: vec![price],
+        ..Default::default()
+    };
+    set(&mut harness, "cpu", settings);
+    let root = sample::caller("root", Role::Client);
+    harness.call(root, freeze("all", "", "")).unwrap();
+
+    let mut spent_after = |result: Result<Vec<String>, String>, hint: Option<FleetHint>| {
+        for _ in 0..20 {
+            harness.pass(1_000);
+            for order in std::mem::take(&mut harness.fleet).into_iter().flatten() {
+                harness.step(Input::Fleet(vec![FleetDone {
+                    order,
+                    result: result.clone(),
+                    hint: hint.clone(),
+                    zones: Vec::new(),
+                }]));
+            }
+        }
+        harness.core.state().budget("all").unwrap().spent_nanos
+    };
+
+    let throttled = Err("throttled".to_owned());
+    assert_eq!(spent_after(throttled, Some(FleetHint::Retry)), 0);
+    assert!(spent_after(Ok(Vec::new()), None) >= 10_000);
 }

@@ -1,5 +1,7 @@
 //! Creating, changing, resetting and enforcing budgets and cost limits.
 
+mod overruns;
+
 use proto::{
     ErrorReason,
     internal::{DeleteBudget, SetBudget},
@@ -11,11 +13,11 @@ use super::{
     queues::{admit_name, queue_not_found},
 };
 use crate::{
-    Code, Outcome, Rejection, State,
+    Code, Feature, Outcome, Rejection, State,
     job::Record,
     limits,
     sharing::{
-        budgets::{Budget, Scope, period_end_ms},
+        budgets::{Allowance, Budget, Scope, allowance_nanos, period_end_ms},
         preemption::Eviction,
     },
 };
@@ -180,15 +182,22 @@ impl Transition<'_> {
         self.state.budgets.put(budget);
     }
 
-    /// Blocks or frees the jobs of the budgets that have crossed their limit, in either direction.
+    /// Blocks or frees the jobs of the budgets that have crossed their limit or their allowance, in either direction.
     pub(super) fn enforce_budgets(&mut self) {
+        let has_changes = !self.changed_scopes.is_empty() || !self.touched.is_empty();
+        let has_allowances = self.state.has(Feature::BoundedOverruns);
+        let fresh = Allowance {
+            since_index: self.state.index,
+            since_ms: self.state.time_ms,
+            ..Allowance::default()
+        };
+
         let mut crossed = Vec::new();
         while let Some(scope) = self.changed_scopes.pop_first() {
             for budget in self.state.budgets.of_mut(&scope) {
-                let was_spent = budget.spent_index.is_some();
-                let is_spent = budget.spent_nanos >= budget.limit_nanos;
-                if is_spent != was_spent {
-                    budget.spent_index = is_spent.then_some(self.state.index);
+                let crossed_limit = note_limit(budget, self.state.index);
+                let crossed_allowance = has_allowances && note_allowance(budget, fresh);
+                if crossed_limit || crossed_allowance {
                     crossed.push(scope.clone());
                 }
             }
@@ -196,6 +205,9 @@ impl Transition<'_> {
 
         if !crossed.is_empty() {
             self.state.index_budgets(&crossed);
+        }
+        if has_changes {
+            self.state.watch_for_overruns();
         }
     }
 
@@ -216,12 +228,40 @@ impl Transition<'_> {
             let requeue = Eviction {
                 claimant: 0,
                 by: "--max-cost".into(),
+                is_by_budget: false,
                 since_ms: self.state.time_ms,
                 max_grace_ms: 0,
             };
             self.ask_to_yield(id, ordinals, &requeue);
         }
     }
+}
+
+/// Notes whether a budget has reached its limit with the entry at `index`, and returns whether that has changed.
+fn note_limit(budget: &mut Budget, index: u64) -> bool {
+    let was_spent = budget.spent_index.is_some();
+    let is_spent = budget.spent_nanos >= budget.limit_nanos;
+    if is_spent == was_spent {
+        return false;
+    }
+
+    budget.spent_index = is_spent.then_some(index);
+    true
+}
+
+/// Gives a spent budget the `fresh` allowance unless it has one, and notes whether that is used up. Returns whether this
+/// changes which jobs may start.
+fn note_allowance(budget: &mut Budget, fresh: Allowance) -> bool {
+    if budget.spent_index.is_none() {
+        return budget.allowance.take().is_some();
+    }
+
+    let was_used_up = budget.allowance.map(|allowance| allowance.is_used_up);
+    let most_nanos = allowance_nanos(budget);
+    let allowance = budget.allowance.get_or_insert(fresh);
+    allowance.is_used_up = allowance.spent_nanos >= most_nanos;
+
+    was_used_up != Some(allowance.is_used_up)
 }
 
 fn is_leased_and_not_stopping(record: &Record) -> bool {

@@ -218,6 +218,7 @@ impl Transition<'_> {
         let eviction = Eviction {
             claimant,
             by: claiming_queue,
+            is_by_budget: false,
             since_ms: now_ms,
             max_grace_ms: queue.policy.max_grace_ms,
         };
@@ -232,6 +233,7 @@ impl Transition<'_> {
         let eviction = Eviction {
             claimant: 0,
             by: requester(requeue.request.as_ref()),
+            is_by_budget: false,
             since_ms: self.state.time_ms,
             max_grace_ms: 0,
         };
@@ -250,6 +252,7 @@ impl Transition<'_> {
         let bound = Eviction {
             claimant: 0,
             by: requester(cancel.request.as_ref()),
+            is_by_budget: false,
             since_ms: self.state.time_ms,
             // A grace of 0 would mark a requeue.
             max_grace_ms: max_grace_ms.max(1),
@@ -313,7 +316,7 @@ impl Transition<'_> {
     /// Counts CPU time as lost if the attempt is being evicted and has no checkpoint to resume from.
     pub(super) fn count_lost_cpu(&mut self, key: &AttemptKey, cpu_ms: u64) {
         let is_being_evicted = self.state.max_grace_ms(key).is_some();
-        if !is_being_evicted {
+        if !is_being_evicted || self.state.stopping_budget(key).is_some() {
             return;
         }
 
@@ -385,7 +388,7 @@ fn request_stop(
     lease.kill = Some(Kill { index, cause });
     let session = lease.session;
 
-    if !is_stopping && !eviction.is_requeue() {
+    if !is_stopping && !eviction.is_requeue() && !eviction.is_by_budget {
         record.evictions += 1;
     }
     record.eviction = Some(Box::new(tighter.unwrap_or_else(|| eviction.clone())));

@@ -68,6 +68,7 @@ impl Transition<'_> {
         let granted = granting.grant(tasks.first, tasks.first.saturating_add(tasks.count));
         for range in &granted {
             self.touch_range(run.job_id, range.first, range.count);
+            self.state.exempt_children_again(run.job_id, range);
         }
         granted.iter().map(|range| range.count).sum()
     }

@@ -2,6 +2,8 @@
 //!
 //! *Invariant*: everything that runs has been charged exactly up to the meter's marks, and no price has changed since.
 
+mod allowances;
+
 use std::{collections::BTreeMap, ops::Range};
 
 use proto::internal::command::Command;
@@ -10,7 +12,10 @@ use super::Transition;
 use crate::{
     Feature, State,
     job::{EndedAttempt, Job, Lease},
-    resources::{pools::Pool, session::WorkerDescriptor},
+    resources::{
+        pools::{Machine, Pool},
+        session::WorkerDescriptor,
+    },
     sharing::budgets::Scope,
 };
 
@@ -23,6 +28,14 @@ const WHOLE: u64 = 1_000_000;
 /// A price times a share is in trillionths of the currency unit, and a cost is in billionths.
 const TRILLIONTHS_PER_BILLIONTH: u128 = 1_000;
 const HOUR_MS: u128 = 3_600_000;
+
+/// The cost of one attempt during a span of time.
+#[derive(Debug, Clone, Copy)]
+struct AttemptCost {
+    job_id: u64,
+    granted_index: u64,
+    nanos: u64,
+}
 
 impl State {
     /// The log time from which a `Tick` charges what runs; `None` while nothing with a price does.
@@ -49,6 +62,16 @@ impl State {
     /// Schedules a metering, which finds out whether anything has a price after the current command.
     fn meter_after_command(&mut self) {
         if !self.sessions.is_empty() || !self.budgets.is_empty() {
+            self.meter_within(LIMITED_INTERVAL_MS);
+        }
+    }
+
+    /// Schedules a metering while a budget is spent, even if nothing has a price, because it finds the tasks to stop.
+    pub(super) fn watch_for_overruns(&mut self) {
+        let latest_ms = self.time_ms + LIMITED_INTERVAL_MS;
+        let is_scheduled = self.meter.due_ms.is_some_and(|due_ms| due_ms <= latest_ms);
+
+        if !is_scheduled && !self.sessions.is_empty() && self.budgets.have_allowance() {
             self.meter_within(LIMITED_INTERVAL_MS);
         }
     }
@@ -100,26 +123,31 @@ impl State {
         let mut total: u64 = 0;
 
         for (name, machine) in &pool.machines {
-            let has_session = self.session_on(name, machine).is_some();
-            // A group's machine exists once the fleet has named it. Until then its start may be refused again and again.
-            let is_launched = machine.group.is_empty() || machine.worker.is_some();
-            if has_session || !is_launched {
-                continue;
-            }
-
-            if let Some(group) = pool.group(&machine.group)
-                && let Some(price) = pool.expected_price(group)
-            {
-                total = total.saturating_add(price);
+            if self.session_on(name, machine).is_none() {
+                total = total.saturating_add(self.price_without_session(pool, machine));
             }
         }
 
         total
     }
 
-    /// The cost of each job's started attempts during a span of log time, by job. Workers without a price are left out.
-    fn costs_of_running_jobs(&self, span_ms: Range<u64>) -> BTreeMap<u64, u64> {
-        let mut costs = BTreeMap::<u64, u64>::new();
+    /// The expected hourly price of a machine that has no session, in millionths; 0 unless the machine exists.
+    fn price_without_session(&self, pool: &Pool, machine: &Machine) -> u64 {
+        // A machine exists once the fleet or its worker has named it. Until then its start may be refused again and again.
+        let is_assumed_to_exist = machine.group.is_empty() && !self.has(Feature::BoundedOverruns);
+        if machine.worker.is_none() && !is_assumed_to_exist {
+            return 0;
+        }
+
+        let group = pool.group(&machine.group);
+        group
+            .and_then(|group| pool.expected_price(group))
+            .unwrap_or(0)
+    }
+
+    /// The cost of each started attempt during a span of log time. Workers without a price are left out.
+    fn costs_of_running_attempts(&self, span_ms: Range<u64>) -> Vec<AttemptCost> {
+        let mut costs = Vec::new();
 
         for session in self.sessions.values() {
             let Some(price) = self.price_of(&session.descriptor) else {
@@ -133,8 +161,11 @@ impl State {
                 {
                     let run_ms = run_ms_at(lease, span_ms.start)..run_ms_at(lease, span_ms.end);
                     let nanos = cost_nanos(price, share(job, lease, &session.descriptor), run_ms);
-                    let total = costs.entry(*id).or_default();
-                    *total = total.saturating_add(nanos);
+                    costs.push(AttemptCost {
+                        job_id: *id,
+                        granted_index: lease.granted_index,
+                        nanos,
+                    });
                 }
             }
         }
@@ -192,12 +223,23 @@ impl Transition<'_> {
                 self.state.meter_after_command()
             }
 
+            // Fewer machines cost anything from then on, and spent budgets get an allowance.
+            Command::RaiseRules(raise)
+                if raise.version == Feature::BoundedOverruns.since()
+                    && !self.state.budgets.is_empty() =>
+            {
+                self.meter();
+                self.changed_scopes
+                    .extend(self.state.budgets.iter().map(Scope::of));
+            }
+
             // A leader that has stalled may propose grants before the overdue tick.
             Command::Tick(_) | Command::GrantTasks(_) | Command::GrantGang(_)
                 if self.state.is_metering_due() =>
             {
                 self.meter();
                 self.settle();
+                self.stop_overruns();
             }
 
             _ => {}
@@ -221,7 +263,8 @@ impl Transition<'_> {
 
         let price = self.state.price_of_machines();
         if price > 0 {
-            self.spend(Scope::Grid, cost_nanos(price, WHOLE, span_ms));
+            self.spend(Scope::Grid, cost_nanos(price, WHOLE, span_ms.clone()));
+            self.charge_machines_to_allowances(span_ms);
             self.state.meter_within(LIMITED_INTERVAL_MS);
         }
     }
@@ -231,7 +274,16 @@ impl Transition<'_> {
         let span_ms = self.state.meter.attempts_ms..self.state.time_ms;
         self.state.meter.attempts_ms = span_ms.end;
 
-        for (id, nanos) in self.state.costs_of_running_jobs(span_ms) {
+        let costs = self.state.costs_of_running_attempts(span_ms);
+        self.charge_attempts_to_allowances(&costs);
+
+        let mut by_job = BTreeMap::<u64, u64>::new();
+        for cost in costs {
+            let total = by_job.entry(cost.job_id).or_default();
+            *total = total.saturating_add(cost.nanos);
+        }
+
+        for (id, nanos) in by_job {
             self.charge_job(id, nanos);
 
             let job = self.state.jobs.get(id).expect("it was found");
@@ -263,6 +315,11 @@ impl Transition<'_> {
         let total_ms = reported_ms.min(self.state.max_charged_run_ms(lease, fact));
 
         let nanos = cost_nanos(price, share(job, lease, descriptor), charged_ms..total_ms);
+        self.charge_attempts_to_allowances(&[AttemptCost {
+            job_id: id,
+            granted_index: lease.granted_index,
+            nanos,
+        }]);
         self.charge_job(id, nanos);
     }
 

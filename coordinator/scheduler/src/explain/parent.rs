@@ -87,20 +87,9 @@ impl State {
     /// The lease of a task that runs still, and what it takes of its worker.
     fn lease_of(&self, parent: &ParentTask) -> Option<(&Lease, Shape)> {
         let (job, lease) = self
-            .attempt_of_parent(parent)
+            .running_parent(parent)
             .filter(|(_, lease)| !lease.ahead)?;
         Some((lease, lease.shape(job.settings.shape())))
-    }
-
-    /// The job and the lease of the attempt that has submitted a job, unless that attempt has ended.
-    pub(crate) fn attempt_of_parent(&self, parent: &ParentTask) -> Option<(&Job, &Lease)> {
-        let job = self.jobs.get(parent.job_id)?;
-        let ordinal = proto::ranges::ordinal_of(job.ranges(), parent.index)?;
-        let record = job
-            .records
-            .get(&ordinal)
-            .filter(|record| record.attempt == parent.attempt)?;
-        Some((job, record.lease()?))
     }
 }
 

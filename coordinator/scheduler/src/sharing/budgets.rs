@@ -1,14 +1,16 @@
 //! Budgets, and the jobs that they keep from starting. `docs/design/budgets.md` gives the reasons.
 
+mod allowance;
 mod period;
 mod view;
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
-pub(crate) use proto::internal::state_header::Budget;
+pub(crate) use proto::internal::state_header::{Allowance, Budget};
 
-pub(crate) use self::period::period_end_ms;
+use self::allowance::Applicant;
+pub(crate) use self::{allowance::allowance_nanos, period::period_end_ms};
 use crate::{
     State,
     job::{Job, JobSettings, Readiness},
@@ -52,6 +54,11 @@ impl Budgets {
 
     pub fn iter(&self) -> impl Iterator<Item = &Budget> {
         self.0.values().flatten()
+    }
+
+    /// Whether any budget is spent, under rules that bound its overrun.
+    pub fn have_allowance(&self) -> bool {
+        self.iter().any(|budget| budget.allowance.is_some())
     }
 
     pub fn get(&self, name: &str) -> Option<&Budget> {
@@ -109,6 +116,10 @@ impl Job {
         self.indexed.readiness == Readiness::OverBudget
     }
 
+    pub(crate) fn stalled_by(&self) -> Option<&str> {
+        self.extra.as_deref()?.stalled_by.as_deref()
+    }
+
     /// Whether a user or the job's cost limit holds it.
     pub(crate) fn is_held(&self) -> bool {
         self.held || self.is_at_max_cost()
@@ -117,23 +128,23 @@ impl Job {
 
 impl State {
     /// The spent budgets that keep a job's tasks from starting.
-    fn budgets_blocking<'s>(&'s self, job: &'s Job) -> impl Iterator<Item = &'s Budget> {
-        let budgets = self
+    pub(crate) fn budgets_blocking<'s>(&'s self, job: &'s Job) -> impl Iterator<Item = &'s Budget> {
+        let covering = self
             .budgets
             .covering(job.settings.owner.clone(), job.settings.queue.clone());
-        budgets.filter(move |budget| budget.spent_index.is_some() && !self.is_exempt(job, budget))
+        let excluding = covering.filter(move |budget| {
+            budget.spent_index.is_some()
+                && job.stalled_by() != Some(&*budget.name)
+                && self.exclusion(&Applicant::of(job), budget).is_some()
+        });
+
+        excluding.chain(self.stalling_budget(job))
     }
 
-    /// Whether a job may exceed a budget, because the attempt that submitted it still runs and may be waiting for it.
-    fn is_exempt(&self, job: &Job, budget: &Budget) -> bool {
-        let parent =
-            proto::parent::of(job.text.spec()).and_then(|parent| self.attempt_of_parent(&parent));
-        // Tasks keep starting in other queues. If they all counted, a queue's budget would limit nothing.
-        parent.is_some_and(|(parent, lease)| {
-            budget.queue.is_empty()
-                || *budget.queue == *parent.settings.queue
-                || Some(lease.granted_index) <= budget.spent_index
-        })
+    /// The budget that has stopped a task of a job by blocking its children, as long as it is spent.
+    pub(crate) fn stalling_budget(&self, job: &Job) -> Option<&Budget> {
+        let budget = self.budgets.get(job.stalled_by()?)?;
+        budget.spent_index.is_some().then_some(budget)
     }
 
     pub(crate) fn is_over_budget(&self, job: &Job) -> bool {
@@ -142,6 +153,8 @@ impl State {
 
     /// Updates whether a budget blocks a job, and with that the ready index.
     pub(crate) fn index_budgets_of(&mut self, id: u64) {
+        self.end_outdated_stall(id);
+
         let Some(job) = self.jobs.get(id) else { return };
         let is_over = self.is_over_budget(job);
         if is_over == job.is_blocked_by_budget() {
@@ -170,20 +183,15 @@ impl State {
         }
     }
 
-    /// Ends the exemption of the jobs that a task has submitted, since its attempt has ended.
-    pub(crate) fn index_budgets_of_children(&mut self, job: u64, ordinal: u32) {
-        if self.budgets.is_empty() {
-            return;
-        }
-        let Some(index) = self.index_of(job, ordinal) else {
+    /// Forgets the budget that has stalled a job, once that is no longer spent or the job has ended.
+    fn end_outdated_stall(&mut self, id: u64) {
+        let Some(job) = self.jobs.get(id).filter(|job| job.stalled_by().is_some()) else {
             return;
         };
-        let links = self
-            .indexes
-            .children
-            .range((job, index, 0)..=(job, index, u64::MAX));
-        for child in links.map(|(.., child)| *child).collect::<Vec<_>>() {
-            self.index_budgets_of(child);
+
+        let is_outdated = job.ended() || self.stalling_budget(job).is_none();
+        if is_outdated && let Some(job) = self.jobs.get_mut(id) {
+            job.extra_mut().stalled_by = None;
         }
     }
 }

@@ -41,13 +41,14 @@ pub(crate) struct Claim {
 /// The reason why a task's current attempt is being stopped with the cause `preempted`, or with a bound on its grace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Eviction {
-    /// The job that gets the room; 0 for a requeue or a cancel.
+    /// The job that gets the room; 0 for a requeue, a cancel or a budget's stop.
     pub claimant: u64,
-    /// The claimant's queue, or the user who asked for the stop.
+    /// The claimant's queue, or the user or the budget that asked for the stop.
     pub by: Arc<str>,
+    pub is_by_budget: bool,
     /// The log time of the request.
     pub since_ms: u64,
-    /// The `max_grace` of the victim's queue at that time; 0 for a requeue, and at least 1 for a cancel.
+    /// The `max_grace` of the victim's queue at that time; 0 for a requeue, and at least 1 for a cancel or a budget.
     pub max_grace_ms: u64,
 }
 
@@ -104,6 +105,8 @@ impl Eviction {
     pub fn describe(&self) -> String {
         if self.is_requeue() {
             format!("requeued by `{}`", self.by)
+        } else if self.is_by_budget {
+            format!("stopped by budget `{}`", self.by)
         } else if self.claimant == 0 {
             format!("cancelled by `{}`", self.by)
         } else {
@@ -383,6 +386,7 @@ impl From<&Eviction> for state_tasks::Eviction {
         &Eviction {
             claimant,
             ref by,
+            is_by_budget,
             since_ms,
             max_grace_ms,
         }: &Eviction,
@@ -390,6 +394,7 @@ impl From<&Eviction> for state_tasks::Eviction {
         Self {
             claimant,
             by: by.to_string(),
+            is_by_budget,
             since_ms,
             max_grace_ms,
         }
@@ -401,6 +406,7 @@ impl From<state_tasks::Eviction> for Eviction {
         state_tasks::Eviction {
             claimant,
             by,
+            is_by_budget,
             since_ms,
             max_grace_ms,
         }: state_tasks::Eviction,
@@ -408,6 +414,7 @@ impl From<state_tasks::Eviction> for Eviction {
         Self {
             claimant,
             by: by.into(),
+            is_by_budget,
             since_ms,
             max_grace_ms,
         }

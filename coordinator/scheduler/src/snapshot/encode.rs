@@ -409,6 +409,7 @@ fn extra_of(extra: &RareFields) -> state_jobs::Extra {
         evictions: extra.losses.evictions,
         lost_cpu_ms: extra.losses.cpu_ms,
         evicted_for: extra.evicted_for,
+        stalled_by: extra.stalled_by.as_deref().unwrap_or_default().to_owned(),
         waiting_since_ms: extra.waiting_since_ms,
         revisions: extra.revisions.as_deref().cloned().unwrap_or_default(),
     }

@@ -154,6 +154,7 @@ fn read_extra(extra: state_jobs::Extra) -> Result<RareFields, SnapshotError> {
             cpu_ms: extra.lost_cpu_ms,
         },
         evicted_for: extra.evicted_for,
+        stalled_by: (!extra.stalled_by.is_empty()).then(|| extra.stalled_by.into()),
         waiting_since_ms: extra.waiting_since_ms,
         revisions: (!extra.revisions.is_empty())
             .then(|| Arc::new(extra.revisions.iter().map(copied).collect())),

@@ -139,8 +139,12 @@ fn outcome_text(outcome: &Outcome) -> Option<String> {
 }
 
 pub fn budget(budget: &v1::Budget) -> String {
+    let allowance = match budget.allowance_nanos {
+        Some(nanos) => format!(", allowance {} of {nanos}", budget.allowance_spent_nanos),
+        None => String::new(),
+    };
     format!(
-        "{} {} of {} until {}",
+        "{} {} of {} until {}{allowance}",
         budget.name,
         budget.spent_nanos,
         budget.limit_nanos,

@@ -60,3 +60,44 @@ fn a_cost_limit_and_a_budget_hold_through_a_failover_until_they_are_raised() {
     grid.succeeds(limited, SHORT_TIMEOUT);
     grid.dev("restart", &[&leader]).ok();
 }
+
+#[test]
+fn a_requeued_drivers_children_use_the_allowance_and_then_all_wait_for_the_budget() {
+    let grid = Grid::start(Options {
+        workers: 0,
+        cpus: 1,
+        ..Options::default()
+    });
+    grid.shell("millgrid pool create cpu --min 1 --max 1 --cpus 1 --boot 1s --price dev=3600")
+        .ok();
+    grid.shell("millgrid budget set lab --limit 1000 --queue default")
+        .ok();
+
+    // The first attempt submits a held child, and every attempt waits for it.
+    let program = grid.bare_command().get_program().to_owned();
+    let variable = format!("mg={}", program.to_str().unwrap());
+    let script = r#"[ -s child ] ||
+        $mg submit --hold --cpus 0.5 -- sh -c '[ $MILLGRID_ATTEMPT != 1 ] || exec sleep 600' > child
+        echo started >> attempts
+        $mg wait $(cat child)"#;
+    let driver = grid.submit_shell(&["--cpus", "0.5", "--env", &variable], script);
+    grid.wait_for_lines("attempts", 1, SHORT_TIMEOUT);
+    grid.shell(&format!("millgrid job requeue {driver}")).ok();
+    grid.wait_for_lines("attempts", 2, SHORT_TIMEOUT);
+
+    let budget = || grid.json(&["budget", "ls"])[0].clone();
+    until("the driver has cost something", SHORT_TIMEOUT, || {
+        budget()["spent"].as_f64() >= Some(1.0)
+    });
+    grid.shell("millgrid budget set lab --limit 1 && millgrid job release $(cat child)")
+        .ok();
+    grid.wait_for_state(driver, "queued", SHORT_TIMEOUT);
+    assert_eq!(grid.reasons(driver), ["budget"]);
+
+    let spent = budget();
+    assert_eq!(spent["allowance"], 0.1);
+    assert!(spent["allowance_spent"].as_f64() >= Some(0.1), "{spent}");
+
+    grid.shell("millgrid budget set lab --limit 1000").ok();
+    grid.succeeds(driver, SHORT_TIMEOUT);
+}

@@ -1,10 +1,11 @@
-//! The invariants of limits: under a spent budget only children of running tasks start (B2), a job at its cost limit stops
-//! (B3), and pools keep their shared limit (B4).
+//! The invariants of limits: under a spent budget only children of running tasks start, while its allowance lasts (B2), a
+//! job at its cost limit stops (B3), and pools keep their shared limit (B4).
 
 use std::collections::BTreeMap;
 
 use proto::{internal::command::Command, v1};
-use scheduler::{Event, State};
+use scheduler::{Event, Feature, State};
+use worker_core::Key;
 
 use super::Oracle;
 use crate::figures::Figures;
@@ -47,13 +48,9 @@ impl Oracle {
                 let Some(job) = self.state.job(key.job_id).filter(covers) else {
                     continue;
                 };
-                let runs = |parent: &String| {
-                    self.ledger
-                        .attempts
-                        .keys()
-                        .any(|key| key.to_string() == *parent)
-                };
-                if job.labels.get(PARENT_LABEL).is_some_and(runs) {
+                let parent = job.labels.get(PARENT_LABEL);
+                let has_running_parent = parent.is_some_and(|parent| self.runs(parent, events));
+                if has_running_parent && !has_used_allowance(before, &budget.name) {
                     figures.exempt_grants += 1;
                 } else {
                     self.violated(
@@ -63,6 +60,25 @@ impl Oracle {
                 }
             }
         }
+    }
+
+    /// Whether the task of the attempt named `parent` had a lease before an entry, or has got one by its `events`.
+    fn runs(&self, parent: &str, events: &[Event]) -> bool {
+        let granted = events.iter().filter_map(|event| match event {
+            Event::Granted { key, .. } => Some(Key::from(*key)),
+            _ => None,
+        });
+        let mut leased = self.ledger.attempts.keys().copied().chain(granted);
+
+        leased.any(|key| {
+            if !self.state.has(Feature::BoundedOverruns) {
+                key.to_string() == parent
+            } else if self.state.nodes_of(key.job) > 0 {
+                parent.starts_with(&format!("{}.", key.job))
+            } else {
+                parent.starts_with(&format!("{}.{}.", key.job, key.ordinal))
+            }
+        })
     }
 
     /// The budgets that the rules must have known to be spent throughout an entry.
@@ -139,6 +155,18 @@ impl Oracle {
             );
         }
     }
+}
+
+/// Whether a budget is spent, and so is its allowance.
+fn has_used_allowance(state: &State, name: &str) -> bool {
+    let Some(budget) = state.budget(name) else {
+        return false;
+    };
+
+    budget.spent_nanos >= budget.limit_nanos
+        && budget
+            .allowance_nanos
+            .is_some_and(|nanos| budget.allowance_spent_nanos >= nanos)
 }
 
 fn changes(command: &Command, budget: &str) -> bool {

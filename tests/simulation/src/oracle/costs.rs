@@ -151,12 +151,15 @@ impl Ledger {
                 .sessions()
                 .filter_map(|session| state.worker(&session.worker));
             let joined = workers.filter(|worker| worker.pool == *name).count() as f64;
-            let all = joined
-                + state
-                    .machines(name)
-                    .iter()
-                    .filter(|machine| machine.session.is_none())
-                    .count() as f64;
+
+            // Older rules charge for a machine from its request on, whether or not the fleet has started it.
+            let charges_requests = !state.has(Feature::BoundedOverruns);
+            let mut machines = state.machines(name);
+            machines.retain(|machine| {
+                machine.session.is_none() && (machine.worker.is_some() || charges_requests)
+            });
+
+            let all = joined + machines.len() as f64;
             growth.add(all * price * span_ms, all * price * span_ms);
         }
         growth

@@ -47,7 +47,9 @@ impl Oracle {
                             format!("{} may run at most once, and is requeued", Key::from(*key)),
                         );
                     }
-                    if self.state.max_grace_ms(key).is_some() {
+                    let is_eviction = self.state.max_grace_ms(key).is_some()
+                        && self.state.stopping_budget(key).is_none();
+                    if is_eviction {
                         figures.evictions += 1;
                         queues.insert(self.queue_of(key));
                     } else {

@@ -2,11 +2,15 @@
 
 use proto::{
     budget::money,
-    v1::{self, Reason, WaitReason, plan_jobs_response::JobPlan},
+    internal::JobSubmission,
+    v1::{self, ParentTask, Reason, WaitReason, plan_jobs_response::JobPlan},
 };
 
-use super::{Budget, Scope};
-use crate::{State, job::Job, sharing::queue::DEFAULT, view::timestamp};
+use super::{
+    Budget, Scope,
+    allowance::{Applicant, Exclusion, allowance_nanos},
+};
+use crate::{Feature, State, job::Job, sharing::queue::DEFAULT, view::timestamp};
 
 /// Users are warned from this part of a budget's limit.
 const WARNING_PERCENT: u128 = 80;
@@ -46,18 +50,46 @@ impl State {
 
     /// Corrects the plan of a job that a spent budget would keep from starting.
     pub fn limit_plan_by_budgets(&self, owner: &str, queue: &str, plan: &mut JobPlan) {
-        for budget in self
-            .budgets_for(owner, queue)
-            .filter(|budget| budget.spent_index.is_some())
-        {
+        let applicant = Applicant {
+            parent: None,
+            at_most_once: false,
+        };
+        self.limit_plan(self.budgets_for(owner, queue), &applicant, plan);
+    }
+
+    /// Like [`Self::limit_plan_by_budgets`], for a job that a task would submit.
+    pub fn limit_plan_of_child(
+        &self,
+        owner: &str,
+        job: &JobSubmission,
+        parent: ParentTask,
+        plan: &mut JobPlan,
+    ) {
+        let applicant = Applicant {
+            parent: Some(parent),
+            at_most_once: job.at_most_once,
+        };
+        self.limit_plan(self.budgets_for(owner, &job.queue), &applicant, plan);
+    }
+
+    fn limit_plan<'s>(
+        &self,
+        budgets: impl Iterator<Item = &'s Budget>,
+        applicant: &Applicant,
+        plan: &mut JobPlan,
+    ) {
+        for budget in budgets {
+            if budget.spent_index.is_none() || self.exclusion(applicant, budget).is_none() {
+                continue;
+            }
+
             plan.reasons
                 .retain(|reason| reason.reason() == WaitReason::Budget);
-            plan.reasons.push(self.reason_of_budget(budget));
-            (
-                plan.tasks_startable_now,
-                plan.victims,
-                plan.estimated_start_time,
-            ) = (0, 0, None);
+            plan.reasons
+                .push(self.reason_of_exclusion(applicant, budget));
+            plan.tasks_startable_now = 0;
+            plan.victims = 0;
+            plan.estimated_start_time = None;
         }
     }
 
@@ -65,7 +97,7 @@ impl State {
     pub(crate) fn reasons_of_spending(&self, id: u64, job: &Job) -> Vec<Reason> {
         let budgets = self
             .budgets_blocking(job)
-            .map(|budget| self.reason_of_budget(budget));
+            .map(|budget| self.reason_of_blocked_job(job, budget));
         self.reason_of_max_cost(id, job)
             .into_iter()
             .chain(budgets)
@@ -85,6 +117,35 @@ impl State {
                 ..Reason::default()
             }
         })
+    }
+
+    fn reason_of_blocked_job(&self, job: &Job, budget: &Budget) -> Reason {
+        if job.stalled_by() != Some(&*budget.name) {
+            return self.reason_of_exclusion(&Applicant::of(job), budget);
+        }
+
+        let mut reason = self.reason_of_budget(budget);
+        reason.detail += "; this job was stopped because a job that it submitted can't start";
+        reason
+    }
+
+    /// A spent budget as a reason to wait, which tells a job that a task submitted why it can't use the allowance.
+    fn reason_of_exclusion(&self, applicant: &Applicant, budget: &Budget) -> Reason {
+        let mut reason = self.reason_of_budget(budget);
+        if applicant.parent.is_none() || budget.allowance.is_none() {
+            return reason;
+        }
+
+        reason.detail += match self.exclusion(applicant, budget) {
+            Some(Exclusion::NoRunningParent) => "; the task that submitted this job isn't running",
+            Some(Exclusion::LateParent) => {
+                "; the task that submitted this job started after the limit was reached"
+            }
+            Some(Exclusion::UsedUp) => "; its allowance for jobs that tasks submit is used up",
+            Some(Exclusion::AtMostOnce) => "; an at-most-once job can't use its allowance",
+            None => "",
+        };
+        reason
     }
 
     fn reason_of_budget(&self, budget: &Budget) -> Reason {
@@ -124,6 +185,7 @@ impl State {
             limit_nanos,
             spent_nanos,
             reset_ms,
+            allowance,
             ..
         } = budget.clone();
         let reset_time = Some(timestamp(reset_ms));
@@ -137,6 +199,10 @@ impl State {
             spent_nanos,
             reset_time,
             currency,
+            allowance_nanos: self
+                .has(Feature::BoundedOverruns)
+                .then(|| allowance_nanos(budget)),
+            allowance_spent_nanos: allowance.map_or(0, |allowance| allowance.spent_nanos),
         }
     }
 }
