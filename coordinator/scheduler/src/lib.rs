@@ -47,7 +47,7 @@ pub use plan::{
     WantedLaunch, plan, plan_near, plan_with,
 };
 pub use proto::limits;
-pub use resources::pools::{Clearing, GroupTerms, Launch, MachineView, PoolTerms, Shortage};
+pub use resources::pools::{GroupTerms, Launch, MachineView, PoolTerms, Shortage};
 pub use resources::requirements::QUEUE_LABEL;
 pub use retention::history::{Archive, Detail, Segment, Segments};
 pub use retention::memory::Memory;

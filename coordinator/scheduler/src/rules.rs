@@ -134,7 +134,8 @@ pub enum Feature {
     Destinations,
     /// A result belongs to one attempt, and neither a retry nor a cancel destroys it.
     AttemptResults,
-    /// Retries and changes of a job pass the admission of a submit.
+    /// Retries and changes of a job pass the admission of a submit. Claims count against quotas and licenses, and a full
+    /// table of roles, revocations or prices accepts a change that doesn't add to it.
     OneAdmission,
     /// Every end of a job enters the outboxes, and stays there through a retry or a removal.
     EveryEnd,

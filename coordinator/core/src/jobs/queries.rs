@@ -291,15 +291,13 @@ pub(crate) fn plan_jobs(
         // A worker of any size may join such a grid, so a submit wouldn't be refused either.
         plans.iter_mut().for_each(|plan| plan.infeasible.clear());
     }
-    // The jobs that a running task submits start even under a spent budget.
-    for (job, plan) in jobs
-        .iter()
-        .zip(&mut plans)
-        .filter(|_| origin.parent.is_none())
-    {
-        context
-            .state()
-            .limit_plan_by_budgets(&origin.caller.name, &job.queue, plan);
+    for (job, plan) in jobs.iter().zip(&mut plans) {
+        let state = context.state();
+        let owner = &origin.caller.name;
+        match origin.parent {
+            Some(parent) => state.limit_plan_of_child(owner, job, parent, plan),
+            None => state.limit_plan_by_budgets(owner, &job.queue, plan),
+        }
     }
     let warnings = jobs
         .iter()

@@ -153,7 +153,18 @@ impl State {
             set.prices.len()
         };
 
-        if before.prices.len() + added > limits::PRICES {
+        // A price that is removed and set at once stays.
+        let is_removed = |name: &str| {
+            set.removed_prices.iter().any(|removed| removed == name)
+                && set.prices.iter().all(|price| price.instance_type != name)
+        };
+        let removed = if self.has(Feature::OneAdmission) {
+            before.prices.keys().filter(|name| is_removed(name)).count()
+        } else {
+            0
+        };
+
+        if before.prices.len() + added - removed > limits::PRICES {
             let message = format!("a pool has at most {} of them", limits::PRICES);
             return Err(Rejection::invalid("prices", message));
         }

@@ -6,7 +6,7 @@ use proto::v1::{Reason, WaitReason};
 
 use super::{Pool, feasible, reason};
 use crate::{
-    State,
+    Feature, State,
     plan::{Barrier, Barriers},
     resources::{
         requirements::{Requirements, UnmetRequirement},
@@ -302,7 +302,14 @@ impl State {
                 "check those machines and their network",
             ));
         }
-        if !large_enough {
+        // A worker that is out of service has its own reason, and isn't too small.
+        let has_size = |session: &Session| {
+            let mut shapes = requirements.shapes.iter();
+            shapes.any(|shape| shape.fits(&session.descriptor.capacity))
+        };
+        let is_only_out_of_service =
+            self.has(Feature::SharedLimitReservations) && self.sessions.values().any(has_size);
+        if !large_enough && !is_only_out_of_service {
             let detail = format!(
                 "no worker is large enough for {}, even when idle",
                 requirements.shape().describe()

@@ -20,7 +20,6 @@ use crate::{
 };
 
 mod capacity;
-mod clearing;
 mod encoding;
 mod launches;
 mod prices;
@@ -28,7 +27,6 @@ mod sizes;
 mod views;
 
 pub(crate) use capacity::PoolCapacity;
-pub use clearing::Clearing;
 pub(crate) use encoding::{read, read_price, write};
 pub use launches::{Launch, Shortage};
 pub(crate) use sizes::{Size, avoided_pools, shapes_on};
