@@ -191,6 +191,8 @@ pub(crate) struct RareFields {
     pub restored_cost_nanos: u64,
     /// Some jobs of the same owner that depend on this one and have moved to the history.
     pub archived_dependents: Option<Box<ArchivedDependents>>,
+    /// The spent budget that has stopped a task of this job by blocking that task's children. The job waits for it.
+    pub stalled_by: Option<Arc<str>>,
     /// The number of `outputs` that were reused from earlier jobs.
     pub reused_tasks: u32,
     /// The newest of those jobs; 0: none.
