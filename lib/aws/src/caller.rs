@@ -149,7 +149,7 @@ pub async fn prove_caller(
 }
 
 /// Resolves this program's AWS credentials.
-pub(crate) async fn credentials_of(shared: &SdkConfig) -> Result<Credentials, CallerProofError> {
+pub async fn credentials_of(shared: &SdkConfig) -> Result<Credentials, CallerProofError> {
     let Some(provider) = shared.credentials_provider() else {
         return Err(CallerProofError::Credentials {
             problem: "none are configured".to_owned(),
