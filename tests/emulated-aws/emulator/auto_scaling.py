@@ -56,6 +56,7 @@ class AutoScaling:
 
     def SetDesiredCapacity(self, call: Call) -> Values:
         self._update(self._group(call), {"DesiredCapacity": call.params["DesiredCapacity"]})
+        self._group(call).rests_until = 0
         return {}
 
     def DeleteAutoScalingGroup(self, call: Call) -> Values:
@@ -103,10 +104,12 @@ class AutoScaling:
             raise ApiError("ValidationError", f"RequestedCapacity must be between 1 and {MAX_LAUNCH}.")
         if group.desired + count > group.settings["MaxSize"]:
             raise ApiError("ValidationError", "The requested capacity would exceed the group's maximum size.")
+        # A policy refuses the whole call, and any other cause each instance.
+        self._cloud.restrictions.admit_fleet_request()
         ids, errors, where = [], [], {"AvailabilityZone": zones[0]}
         try:
             for _ in range(count):
-                ids.append(self._groups.launch(group, zones[0], call.instance).id)
+                ids.append(self._groups.launch(group, zones[0], call).id)
                 group.desired += 1
         except ApiError as error:
             errors.append({**where, "ErrorCode": error.code, "ErrorMessage": error.message})
@@ -190,6 +193,11 @@ class AutoScaling:
     def _update(self, group: Group, changes: Values) -> None:
         ec2, desired = self._cloud.backend.client("ec2"), changes.pop("DesiredCapacity", None)
         settings = group.settings | changes
+        # A group has a launch template or a mixed instances policy, whichever it was given last.
+        if "LaunchTemplate" in changes:
+            settings.pop("MixedInstancesPolicy", None)
+        elif "MixedInstancesPolicy" in changes:
+            settings.pop("LaunchTemplate", None)
         least, most = settings["MinSize"], settings["MaxSize"]
         if desired is not None and not least <= desired <= most:
             message = f"Desired capacity:{desired} must be between the specified min size:{least} and max size:{most}"

@@ -102,6 +102,7 @@ class Cloud:
             self.calls.append(call)
         try:
             self.faults.before(call)
+            self.restrictions.admit_region(call)
             self.permissions.check(call)
             response = self._dispatch(call)
             if response.status == 404 and call.action == "s3:GetObject" and self.permissions.hides_missing_keys(call):

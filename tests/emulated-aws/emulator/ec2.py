@@ -1,4 +1,4 @@
-"""What moto's EC2 lacks: regional types, Spot prices, the default EBS key, placement groups, and real volumes."""
+"""What moto's EC2 lacks: regional types, Spot prices, dry runs, the default EBS key, placement groups, and volumes."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 #: What EBS asks of KMS on behalf of the creator of a volume.
 KEY_OPERATIONS = {"CreateGrant", "Decrypt", "GenerateDataKeyWithoutPlaintext"}
+DRY_RUN = ("DryRunOperation", "Request would have succeeded, but DryRun flag is set.", 412)
 
 
 class Ec2:
@@ -38,6 +39,17 @@ class Ec2:
         if missing := sorted(set(call.params.get("InstanceTypes", [])) - offerings.in_region(call.region)):
             message = f"The following supplied instance types do not exist: [{', '.join(missing)}]"
             raise ApiError("InvalidInstanceType", message)
+
+    def CreateFleet(self, call: Call) -> None:
+        self._cloud.restrictions.admit_fleet_request()
+        if call.params.get("DryRun"):
+            raise ApiError(*DRY_RUN)
+
+    def RunInstances(self, call: Call) -> None:
+        is_spot = call.params.get("InstanceMarketOptions", {}).get("MarketType") == "spot"
+        self._cloud.restrictions.admit_instance_request(is_spot)
+        if call.params.get("DryRun"):
+            raise ApiError(*DRY_RUN)
 
     def DescribeSpotPriceHistory(self, call: Call) -> Values:
         return prices.spot_history(call)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from . import REGION, Values, instances, offerings
 from .instances import SPOT_NOTICE, Instance
-from .wire import ApiError
+from .wire import ApiError, Call
 
 if TYPE_CHECKING:
     from .cloud import Cloud
@@ -84,12 +84,22 @@ class Groups:
                     self.terminate(instance)
                 if len(serving) < group.desired and group.rests_until <= time.time():
                     try:
-                        self.launch(group, min(group.subnets, key=lambda zone: zone in self.closed))
+                        self.launch(group, self._emptiest_zone(group, serving))
                     except ApiError:
                         group.rests_until = time.time() + self.retry_seconds
 
-    def launch(self, group: Group, zone: str, caller: Instance | None = None) -> Instance:
-        """Launches one instance, and records the activity whether it succeeds or not."""
+    def _emptiest_zone(self, group: Group, serving: list[Instance]) -> str:
+        """Auto Scaling balances the zones that have capacity."""
+
+        def rank(zone: str) -> tuple[bool, int]:
+            is_full = zone in self.closed or self.capacity.get(zone) == 0
+            return is_full, sum(instance.zone == zone for instance in serving)
+
+        return min(group.subnets, key=rank)
+
+    def launch(self, group: Group, zone: str, call: Call | None = None) -> Instance:
+        """Launches one instance, by itself or for `LaunchInstances`. The activity is recorded even if it fails."""
+        role = call.instance.role if call and call.instance else None
         mixed = group.settings.get("MixedInstancesPolicy", {})
         named = group.settings.get("LaunchTemplate") or mixed["LaunchTemplate"]["LaunchTemplateSpecification"]
         (version,) = self._cloud.backend.client("ec2").describe_launch_template_versions(
@@ -99,11 +109,13 @@ class Groups:
         shape = next((one for one in shapes if one["InstanceType"] in offerings.by_zone(REGION)[zone]), None)
         is_spot = mixed.get("InstancesDistribution", {}).get("OnDemandPercentageAboveBaseCapacity") == 0
         try:
+            if call or mixed:
+                self._cloud.restrictions.admit_fleet(role)
             if shape is None:
                 message = f"Your requested instance type ({shapes[0]['InstanceType']}) is not supported"
                 raise ApiError("Unsupported", f"{message} in your requested Availability Zone ({zone}).")
             if is_spot:
-                self._cloud.restrictions.admit_spot(caller.role if caller else None)
+                self._cloud.restrictions.admit_spot(role)
             if zone in self.closed or self.capacity.get(zone) == 0:
                 message = f"We currently do not have sufficient {shape['InstanceType']} capacity in {zone}."
                 raise ApiError("InsufficientInstanceCapacity", message)

@@ -88,7 +88,7 @@ def launch(cloud: Cloud, group: Group, version: Values, instance_type: str, is_s
         (found,) = ec2.describe_network_interfaces(NetworkInterfaceIds=[interface])["NetworkInterfaces"]
         (subnet,) = ec2.describe_subnets(SubnetIds=[found["SubnetId"]])["Subnets"]
         place = {"NetworkInterfaceId": interface}
-    cloud.restrictions.admit(instance_type)
+    cloud.restrictions.admit(instance_type, is_spot)
     cloud.quotas.admit(instance_type, is_spot)
     if not cloud.ec2.may_use_ebs_key(group.settings["ServiceLinkedRoleARN"]):
         raise ApiError("Client.InvalidKMSKey.InvalidState", "The KMS key provided is in an incorrect state.")
