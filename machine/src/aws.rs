@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aws_config::SdkConfig;
 use aws_sdk_autoscaling::error::{ProvideErrorMetadata, SdkError};
-use millgrid_aws::Access;
+use millgrid_aws::{Access, denial};
 
 /// The timeout of one try of a call.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,10 +61,10 @@ impl AwsError {
             (_, Some(status)) if code.is_empty() => {
                 format!("HTTP status {status}: {}", millgrid_aws::root_cause(error))
             }
-            (Some(message), _) => format!("{} ({code})", message.replace('\n', " ")),
+            (Some(message), _) => format!("{} ({code})", denial::readable(message)),
             (None, _) => code.to_owned(),
         };
-        if DENIED.contains(&code) {
+        if is_denial(code) && !denial::is_by_organization(&reason) {
             reason = format!("{reason}; allow {action} to the machine's role");
         }
         let is_transient =
@@ -86,6 +86,11 @@ impl AwsError {
     pub fn is_transient(&self) -> bool {
         self.is_transient
     }
+}
+
+/// Whether an error code means that a permission is missing.
+pub fn is_denial(code: &str) -> bool {
+    DENIED.contains(&code)
 }
 
 /// Whether an error code means that a rate limit was exceeded.

@@ -10,10 +10,10 @@ mod price_list;
 use std::{env, time::Duration};
 
 use anyhow::{Context, bail, ensure};
-use millgrid_aws::Access;
+use millgrid_aws::{Access, denial};
 use tokio::time::error::Elapsed;
 
-use self::backend::{Backend, Listing, Order, Prices, Started, TransientError};
+use self::backend::{Backend, Listing, Order, Prices, ResizableError, Started, TransientError};
 use crate::aws::AwsError;
 
 /// The overall timeout. Coordinators kill the command after a minute, so it must report its error before that.
@@ -42,11 +42,13 @@ enum Verb {
     Start,
     Stop,
     List,
+    Resize,
     Publish,
     Prices,
 }
 
-/// Does what a coordinator asks for. After a failure that says nothing about capacity, it prints `retry`.
+/// Does what a coordinator asks for. After a failure that says nothing about capacity, it prints `retry`, and after a start
+/// that the group can make up for, `resize`.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let result = tokio::time::timeout(TIMEOUT, dispatch(options)).await;
     let result = result.with_context(|| {
@@ -56,7 +58,9 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         )
     });
     result.and_then(|result| result).inspect_err(|error| {
-        if is_transient(error) {
+        if error.is::<ResizableError>() {
+            println!("resize");
+        } else if is_transient(error) {
             println!("retry");
         }
     })
@@ -124,19 +128,12 @@ async fn carry_out(backend: impl Backend, verb: Verb, order: &Order) -> anyhow::
             report(order, backend.start(order).await?)?;
         }
         Verb::Stop => backend.stop(order).await?,
-        Verb::List => {
-            let Listing {
-                workers,
-                zones,
-                trouble,
-            } = backend.list(order).await?;
-            workers
-                .iter()
-                .for_each(|worker| println!("worker {worker}"));
-            zones.iter().for_each(|zone| println!("zone {zone}"));
-            trouble
-                .iter()
-                .for_each(|reason| println!("trouble {}", reason.replace('\n', " ")));
+        Verb::List => print_listing(&backend.list(order).await?),
+        Verb::Resize => {
+            let size = variable("GROUP_SIZE")
+                .and_then(|size| size.parse().ok())
+                .context("`resize` needs a whole number in MILLGRID_GROUP_SIZE")?;
+            print_listing(&backend.resize(size).await?);
         }
         Verb::Publish => backend.publish().await?,
         Verb::Prices => {
@@ -148,6 +145,18 @@ async fn carry_out(backend: impl Backend, verb: Verb, order: &Order) -> anyhow::
         }
     }
     Ok(())
+}
+
+fn print_listing(listing: &Listing) {
+    for worker in &listing.workers {
+        println!("worker {worker}");
+    }
+    for zone in &listing.zones {
+        println!("zone {zone}");
+    }
+    if let Some(reason) = &listing.trouble {
+        println!("trouble {}", denial::readable(reason));
+    }
 }
 
 fn report(order: &Order, started: Started) -> anyhow::Result<()> {

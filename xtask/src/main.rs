@@ -106,6 +106,9 @@ enum Command {
         /// Tasks in all, each with an input and an output on S3
         #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..=100_000))]
         tasks: u32,
+        /// Have AWS refuse `LaunchInstances`, so that the pool grows by its desired capacity
+        #[arg(long)]
+        fallback: bool,
     },
     /// Build, and put the programs on the PATH
     Install(WithTarget<install::Options>),
@@ -193,7 +196,9 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Image(WithTarget { options, .. }) => image::run(&workspace, &interrupt, options),
         Command::UpgradeTest(options) => upgrade::run(&workspace, &interrupt, &options),
-        Command::Day { tasks } => test::day(&workspace, &interrupt, tasks),
+        Command::Day { tasks, fallback } => {
+            test::day(&workspace, &interrupt, test::Day { tasks, fallback })
+        }
         Command::Install(WithTarget { options, .. }) => {
             install::run(&workspace, &interrupt, &options)
         }

@@ -90,8 +90,17 @@ pub fn soak(
     )
 }
 
+/// The options of `cargo xtask day`.
+#[derive(Debug, Clone, Copy)]
+pub struct Day {
+    /// The number of tasks in all.
+    pub tasks: u32,
+    /// Whether the pool must grow by its desired capacity.
+    pub fallback: bool,
+}
+
 /// `cargo xtask day`: the test that is too long for every change (`tests/emulated-aws/day/`).
-pub fn day(workspace: &Workspace, interrupt: &Interrupt, tasks: u32) -> anyhow::Result<ExitCode> {
+pub fn day(workspace: &Workspace, interrupt: &Interrupt, options: Day) -> anyhow::Result<ExitCode> {
     workspace.build(package::programs(), interrupt)?;
     let logs = workspace.cache("day");
     let context = StepContext {
@@ -102,7 +111,7 @@ pub fn day(workspace: &Workspace, interrupt: &Interrupt, tasks: u32) -> anyhow::
         filter: None,
         build: None,
     };
-    infrastructure::day(&context, tasks)
+    infrastructure::day(&context, options)
 }
 
 /// The steps that `only` names, or all. With a filter, steps without named tests are left out.

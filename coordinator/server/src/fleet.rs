@@ -11,6 +11,9 @@
 //! output are read: after `start` the name under which the machine's worker will join, which `stop` finds in
 //! `MILLGRID_MACHINE_WORKER`; after `list POOL` those of all machines that the group has.
 //!
+//! A failed `start` that prints the line `resize` is followed by `resize POOL`, with the group's size in `MILLGRID_GROUP_SIZE`.
+//! That call answers as `list` does.
+//!
 //! For pools in metrics mode `publish POOL` finds the figures in `MILLGRID_POOL_NEEDED`, `_PRESENT` and `_QUEUED`.
 //!
 //! For pools with `auto_prices`, `prices POOL` prints lines `price TYPE AMOUNT`, and optionally `currency CODE`.
@@ -111,7 +114,8 @@ async fn carry_out(fleet: &Fleet, places: &Semaphore, orders: Vec<FleetOrder>) -
     } = orders[0].clone();
     let place = match task {
         // Metrics are worthless when they are late, and an unreachable price list must not hold up launches.
-        FleetTask::Publish(_) | FleetTask::Prices => None,
+        // Nor must a resize, which waits for its instances; a group has one at a time.
+        FleetTask::Publish(_) | FleetTask::Prices | FleetTask::Resize(_) => None,
         FleetTask::Start | FleetTask::Stop | FleetTask::List => {
             Some(timeout(COMMAND_TIMEOUT, places.acquire()).await)
         }
@@ -170,6 +174,10 @@ impl CommandOutput {
             .map(str::trim)
     }
 
+    fn has_line(&self, text: &str) -> bool {
+        self.output.lines().any(|line| line == text)
+    }
+
     fn prices(&self) -> Result<Option<FleetHint>, String> {
         let parse = |line: &str| {
             let (instance_type, amount) = line.rsplit_once(' ')?;
@@ -190,11 +198,8 @@ impl CommandOutput {
 
     fn results(&self, orders: Vec<FleetOrder>) -> Vec<FleetDone> {
         let hint = match self.error {
-            Some(_) => self
-                .output
-                .lines()
-                .any(|line| line == "retry")
-                .then_some(FleetHint::Retry),
+            Some(_) if self.has_line("retry") => Some(FleetHint::Retry),
+            Some(_) => self.has_line("resize").then_some(FleetHint::Resize),
             None if orders[0].task == FleetTask::Prices => self.prices().ok().flatten(),
             None => self
                 .lines("trouble")
@@ -271,6 +276,7 @@ fn command_of(command: &str, orders: &[FleetOrder]) -> Command {
         FleetTask::Start => "start",
         FleetTask::Stop => "stop",
         FleetTask::List => "list",
+        FleetTask::Resize(_) => "resize",
         FleetTask::Publish(_) => "publish",
         FleetTask::Prices => "prices",
     };
@@ -302,6 +308,9 @@ fn command_of(command: &str, orders: &[FleetOrder]) -> Command {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
+    if let FleetTask::Resize(size) = order.task {
+        process.env("MILLGRID_GROUP_SIZE", size.to_string());
+    }
     if let FleetTask::Publish(metrics) = order.task {
         process
             .env("MILLGRID_POOL_NEEDED", metrics.needed.to_string())
@@ -433,6 +442,29 @@ mod tests {
                 .iter()
                 .all(|done| done.result == Ok(Vec::new()))
         );
+    }
+
+    #[tokio::test]
+    async fn a_failed_start_can_ask_for_a_resize_which_is_told_the_size() {
+        let start = FleetOrder {
+            task: FleetTask::Start,
+            pool: "cpu".to_owned(),
+            group: "asg".to_owned(),
+            machine: "cpu-1".to_owned(),
+            worker: String::new(),
+            zone: String::new(),
+            capacity: proto::v1::Capacity::default(),
+        };
+        let refused = call("echo resize; false", vec![start.clone()]).await;
+        assert_eq!(refused[0].hint, Some(FleetHint::Resize));
+
+        let resize = FleetOrder {
+            task: FleetTask::Resize(5),
+            machine: String::new(),
+            ..start
+        };
+        let listed = run("f() { echo worker $1-$MILLGRID_GROUP_SIZE; }; f", &resize).await;
+        assert_eq!(listed, Ok(vec!["resize-5".to_owned()]));
     }
 
     #[tokio::test]

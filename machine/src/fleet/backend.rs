@@ -16,6 +16,11 @@ pub trait Backend {
     /// Lists the machines that are starting or running.
     async fn list(&self, order: &Order) -> anyhow::Result<Listing>;
 
+    /// Has the group keep `size` machines, and lists it. The listing has a `trouble` if the group has given up on some.
+    async fn resize(&self, _size: usize) -> anyhow::Result<Listing> {
+        bail!("only an Auto Scaling group can be resized")
+    }
+
     /// Looks up what the group's machines cost.
     async fn prices(&self) -> anyhow::Result<Prices> {
         bail!("this kind of group has no price list; set a price with `pool set --price`")
@@ -73,6 +78,11 @@ pub struct Prices {
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct TransientError(pub anyhow::Error);
+
+/// Marks a failed start whose machines the coordinator can still get with [`Backend::resize`].
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct ResizableError(pub anyhow::Error);
 
 /// All zones, beginning with one that depends on the request, so that single starts fill them evenly.
 pub fn in_turn<Zone: Ord>(mut zones: Vec<Zone>, request: &str) -> Vec<Zone> {

@@ -172,7 +172,7 @@ data "aws_iam_policy_document" "coordinator" {
 
     content {
       sid       = "Pools"
-      actions   = ["autoscaling:LaunchInstances", "autoscaling:TerminateInstanceInAutoScalingGroup"]
+      actions   = ["autoscaling:LaunchInstances", "autoscaling:SetDesiredCapacity", "autoscaling:TerminateInstanceInAutoScalingGroup"]
       resources = statement.value
     }
   }
@@ -213,6 +213,7 @@ data "aws_iam_policy_document" "coordinator" {
   }
 
   # LaunchInstances asks for these two in the caller's name. They start nothing by themselves, without ec2:RunInstances.
+  # If AWS wants that too, pools fall back to SetDesiredCapacity, which can launch only what a group's template describes.
   statement {
     sid       = "LaunchTemplates"
     actions   = ["ec2:DescribeLaunchTemplateVersions"]

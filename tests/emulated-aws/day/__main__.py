@@ -17,6 +17,7 @@ def main() -> int:
     parser.add_argument("--tasks", type=int, required=True, help="play the day with so many")
     parser.add_argument("--logs", type=lambda text: Path(text).absolute(), required=True)
     parser.add_argument("--events", nargs="*", choices=EVENTS, default=EVENTS, help="after the pool's first growth")
+    parser.add_argument("--fallback", action="store_true", help="refuse the coordinators' LaunchInstances")
     options = parser.parse_args()
     if container.is_inside():
         isolation.isolate()

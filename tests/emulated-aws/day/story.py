@@ -31,6 +31,7 @@ THROTTLED, THROTTLED_EVERY = ["autoscaling", "cloudwatch", "ec2", "elasticfilesy
 def play(options: argparse.Namespace) -> int:
     """Prints each event with its time, then the figures. Returns 0 if nothing went wrong."""
     account = Account(options.logs)
+    account.restrictions.fleet_needs_run_instances = options.fallback
     throttles = [account.faults.throttle(f"{name}:*", every=THROTTLED_EVERY, machines_only=True) for name in THROTTLED]
     day = Day(account, options.tasks // ARRAYS)
     events = [day.bootstrap, day.growth, *(getattr(day, name) for name in options.events), day.idle]
@@ -81,6 +82,9 @@ class Day:
         run("millgrid", "pool", "set", "cpu", "--max", MACHINES, "--idle", "20s", "--backlog", "0s")
         # The first job also shows that tasks can't take the machine's role.
         run("millgrid", "run", "--timeout", "4m", "--", "bash", "-c", "! timeout 5 bash -c '< /dev/tcp/169.254.169.254/80'")
+        has_fallen_back = "falls back" in run("millgrid", "pool", "show", "cpu")
+        if has_fallen_back != self.account.restrictions.fleet_needs_run_instances:
+            raise Failed(f"the pool has{'' if has_fallen_back else ' not'} fallen back to its desired capacity")
         (worker,) = ask("worker", "ls")
         self.boot_seconds = self.account.boot_seconds(worker)
         run("millgrid", "run", "--timeout", "4m", "--", "touch", "/efs/morning")
@@ -149,7 +153,7 @@ class Day:
     def idle(self) -> None:
         """the work ends, and the pool returns to 0"""
         until("all jobs have ended", lambda: not ask("ls"), 600 + self.array_size)
-        until("the pool is empty", lambda: not self.groups.of(POOL))
+        until("the pool is empty", lambda: not self.groups.of(POOL) and not self.groups[POOL].desired)
 
     def restore(self) -> None:
         """all three disks are lost; a backup is restored, and jobs find an output and a file on EFS from before"""

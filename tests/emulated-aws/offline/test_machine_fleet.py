@@ -112,3 +112,62 @@ def test_the_metrics_reach_cloudwatch(aws, fleet):
         "BacklogPerInstance": 4.5,
     }
     assert call.params["MetricData"][0]["Dimensions"] == [{"Name": "AutoScalingGroupName", "Value": GROUP}]
+
+
+def resize(fleet, size):
+    resized = fleet("resize", MILLGRID_GROUP_SIZE=str(size))
+    assert resized.returncode == 0, resized.stderr
+    return resized
+
+
+@pytest.mark.parametrize("restriction", ["denies_fleet", "exceeds_fleet_count"])
+def test_without_fleet_a_start_asks_for_a_resize_which_can_be_repeated(aws, fleet, restriction):
+    setattr(aws.restrictions, restriction, True)
+    refused = fleet("start", 2)
+    assert (refused.returncode, refused.stdout) == (1, "resize\n")
+    assert "Fleet" in refused.stderr and "machine's role" not in refused.stderr and "Encoded" not in refused.stderr
+
+    # The refused launch is among the group's activities, and isn't taken for a failure of the resize.
+    resized = resize(fleet, 2)
+    assert len(instances_of(resized)) == 2 and "trouble" not in resized.stdout
+    assert resize(fleet, 2).stdout == resized.stdout
+    assert (aws.groups[GROUP].desired, len(calls(aws, "SetDesiredCapacity"))) == (2, 1)
+
+
+def test_a_failed_resize_has_the_reason_of_aws_and_gives_up_its_capacity(aws, fleet):
+    aws.quotas.set_vcpus(4)
+    resized = resize(fleet, 3)
+    assert len(instances_of(resized)) == aws.groups[GROUP].desired == 1
+    assert f"trouble group `{GROUP}`: You have requested more vCPU capacity" in resized.stdout
+
+    aws.groups[GROUP].settings["MaxSize"] = 1
+    assert "the group's maximum size is 1" in resize(fleet, 2).stdout
+
+
+def test_no_resize_lets_aws_choose_an_instance_to_terminate(aws, fleet):
+    ids = [instance.id for instance in aws.launch(GROUP, 2)]
+    assert sorted(instances_of(resize(fleet, 0))) == sorted(ids)
+    assert aws.groups[GROUP].desired == 2
+
+    aws.instances[ids[0]].is_protected = False
+    refused = fleet("resize", MILLGRID_GROUP_SIZE="3")
+    assert refused.returncode == 1 and "scale-in protection" in refused.stderr
+    assert not calls(aws, "SetDesiredCapacity")
+
+
+def test_stopping_a_machine_without_an_instance_withdraws_the_capacity_of_a_lost_resize(aws, fleet):
+    aws.launch(GROUP)
+    aws.groups.closed = set(ZONES)
+    aws.groups[GROUP].desired = 3
+    aws.faults.fail("autoscaling:SetDesiredCapacity", code="AccessDenied", status=403, times=1)
+    assert (fleet("stop", 2).returncode, aws.groups[GROUP].desired) == (0, 3)
+    assert (fleet("stop", 2).returncode, aws.groups[GROUP].desired) == (0, 1)
+
+
+def test_without_fleet_a_multi_node_job_needs_a_group_with_one_zone(aws, fleet):
+    aws.restrictions.denies_fleet = True
+    refused = fleet("start", 2, MILLGRID_ZONE=ZONES[0])
+    assert refused.stdout == "" and "give the pool a single zone" in refused.stderr
+
+    aws.client("autoscaling").update_auto_scaling_group(AutoScalingGroupName=GROUP, AvailabilityZones=ZONES[:1])
+    assert fleet("start", 2, MILLGRID_ZONE=ZONES[0]).stdout == "resize\n"

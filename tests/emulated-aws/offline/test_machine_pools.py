@@ -148,6 +148,31 @@ def test_a_pool_grows_to_six_loses_two_to_spot_notices_and_returns_to_zero(aws, 
     assert team["name"] == "ml" and team["cost"] > 0
 
 
+def test_without_fleet_a_pool_grows_to_five_across_a_killed_leader_and_returns_to_zero(aws, grid):
+    aws.add_group("plain")
+    aws.restrictions.denies_fleet = True
+    # The zones have no capacity until the leader that has raised the group's capacity is gone.
+    aws.groups.closed, aws.groups.retry_seconds = set(ZONES), 0.5
+    grid.start(worker_roles("plain"))
+    grid.millgrid(*"pool create cpu --max 5 --cpus 1 --idle 1s --boot 30s --backlog 0 --group plain".split())
+    began, go = grid.home / "began", grid.home / "go"
+    began.touch()
+    job = submit(grid, "--array", "1-5", "--", "sh", "-c", f"echo >> {began}; until [ -e {go} ]; do sleep 0.3; done")
+    until("the capacity is raised", lambda: aws.groups["plain"].desired == 5)
+
+    grid.coordinator.kill()
+    aws.groups.closed.clear()
+    until("five instances are launched", lambda: len(aws.groups.of("plain")) == 5)
+    grid.start(worker_roles("plain"))
+    until("five tasks run", lambda: len(began.read_text()) == 5)
+    until("the pool has adopted them", lambda: pools(grid)["cpu"]["present"] == 5)
+    assert "falls back to setting the group's desired capacity" in grid.millgrid("pool", "show", "cpu")
+
+    go.touch()
+    until("every instance has ended", lambda: is_empty(aws))
+    assert (state(grid, job), len(grid.workers), len(began.read_text())) == ("succeeded", 5, 5)
+
+
 def test_in_metrics_mode_the_groups_policy_starts_the_machine(aws, grid):
     def reservations():
         data = [datum for call in calls(aws, "PutMetricData") for datum in call.params["MetricData"]]

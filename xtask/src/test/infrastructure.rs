@@ -6,7 +6,7 @@ use std::{
     process::{Command, ExitCode},
 };
 
-use super::{StepContext, Tally, pytest, schedule::both};
+use super::{Day, StepContext, Tally, pytest, schedule::both};
 use crate::{
     lock::Lock,
     process,
@@ -90,11 +90,12 @@ fn install_client(
 }
 
 /// Installs what the emulated day needs, and gives this process over to it.
-pub fn day(context: &StepContext, tasks: u32) -> anyhow::Result<ExitCode> {
+pub fn day(context: &StepContext, options: Day) -> anyhow::Result<ExitCode> {
     tools::apt(PACKAGES, context.interrupt)?;
     let mut day = emulator(context)?;
-    day.args(["-m", "day", "--tasks", &tasks.to_string(), "--logs"])
+    day.args(["-m", "day", "--tasks", &options.tasks.to_string(), "--logs"])
         .arg(context.logs);
+    day.args(options.fallback.then_some("--fallback"));
     day.env("PYTHONPATH", context.workspace.root.join(SOURCES));
     day.env("MILLGRID_PROGRAMS", context.workspace.programs());
     process::replace(day)

@@ -33,6 +33,8 @@ pub enum FleetTask {
     Stop,
     /// Lists the worker names of a group's machines, including machines that the grid doesn't know yet.
     List,
+    /// Has a group keep this number of machines, and then lists it. Only a fleet that has given [`FleetHint::Resize`] gets it.
+    Resize(u32),
     /// Hands the metrics of a pool to the scaling policy of its group.
     Publish(PoolMetrics),
     /// Looks up the prices of a group's instance types.
@@ -68,7 +70,10 @@ pub struct FleetDone {
 pub enum FleetHint {
     /// A start has failed for a reason that says nothing about capacity, such as throttling, and is to be repeated.
     Retry,
-    /// With a list: the reason why the group's instances fail after their start was accepted.
+    /// The group can't start machines by name, for the reason in the result, but grows with [`FleetTask::Resize`].
+    Resize,
+    /// With a list: the reason why the group's instances fail after their start was accepted. With a resize: the reason why
+    /// the missing ones won't come.
     Trouble(String),
     /// The answer to [`FleetTask::Prices`].
     Prices {

@@ -1,10 +1,13 @@
 //! Sends orders to the fleet, and records their results for the machines in the log.
 
+mod resizes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::internal::{ForgetMachine, NameMachine, command::Command};
 use scheduler::MachineView;
 
+use self::resizes::Resizes;
 use super::{
     batches::batches,
     demand::{Needs, retire},
@@ -39,6 +42,7 @@ pub(super) struct Orders {
     lost_since_ms: BTreeMap<String, u64>,
     /// The local time and log time at which each pool's groups were last listed.
     compared: BTreeMap<String, (u64, u64)>,
+    resizes: Resizes,
 }
 
 #[derive(Debug, Clone)]
@@ -58,6 +62,8 @@ enum OrderState {
     Failed {
         again_ms: u64,
     },
+    /// The machine can't be started by name, and waits for a resize of its group.
+    Awaited,
 }
 
 impl Orders {
@@ -67,6 +73,7 @@ impl Orders {
             .retain(|machine, _| there.contains(machine.as_str()));
         self.lost_since_ms
             .retain(|machine, _| there.contains(machine.as_str()));
+        self.resizes.keep(there);
     }
 
     fn is_stopped(&self, machine: &str) -> bool {
@@ -107,7 +114,9 @@ impl Orders {
                 .iter()
                 .filter(|machine| self.look_after(context, needs, look, machine, true)),
         );
+        self.hold_back_starts(look, &mut due);
         self.order(context, look, due);
+        self.resize(context, look);
         let asked_ms = self
             .compared
             .get(&look.name)
@@ -130,7 +139,10 @@ impl Orders {
         {
             self.compared
                 .insert(look.name.clone(), (context.now_ms(), context.log_ms()));
-            tell(context, look, FleetTask::List, &group.name);
+            // A resize lists its group, and knows which failed launches are its own.
+            if self.resizes.awaited(look, &group.name).is_empty() {
+                tell(context, look, FleetTask::List, &group.name);
+            }
         }
     }
 
@@ -155,6 +167,34 @@ impl Orders {
                 self.by_machine.insert(machine.name.clone(), order);
             }
             order_batch(context, look, &batch);
+        }
+    }
+
+    /// Drops the starts of groups that are being resized. A resize would take their failure for its own.
+    fn hold_back_starts(&self, look: &PoolEvaluation, due: &mut Vec<&MachineView>) {
+        for group in &look.terms.groups {
+            if !self.resizes.asked(look, &group.name).is_empty() {
+                due.retain(|machine| machine.retired || machine.group != group.name);
+            }
+        }
+    }
+
+    /// Orders the resizes that are due, once their groups' starts have been answered.
+    fn resize(&mut self, context: &mut Context, look: &PoolEvaluation) {
+        for group in &look.terms.groups {
+            if !self.resizes.is_due(look, &group.name, context.now_ms()) {
+                continue;
+            }
+
+            let machines = || look.kept().filter(|machine| machine.group == group.name);
+            if machines().any(|machine| self.is_starting(&machine.name)) {
+                continue;
+            }
+
+            let started = machines()
+                .filter(|machine| self.worker_of(machine).is_some())
+                .count();
+            self.resizes.order(context, look, &group.name, started);
         }
     }
 
@@ -193,6 +233,8 @@ impl Orders {
         }
         let patience_ms = boot_ms.saturating_mul(3).saturating_add(LATE_MS);
         if starts && context.log_ms() > machine.since_ms.saturating_add(patience_ms) {
+            // A resize must not give it a worker, which may be busy, while its retirement is on the way to the log.
+            self.resizes.remove(name);
             if machine.group.is_empty() && context.state().has_strangers(pool) {
                 let why = "a worker of this pool doesn't say on which machine it is; give it the label `machine`";
                 needs.decide(context, pool, (count, count), why.to_owned());
@@ -222,7 +264,7 @@ impl Orders {
             .filter(|order| order.starts == starts)
             .map(|order| &order.stage)
         {
-            Some(OrderState::Asked { .. }) => {}
+            Some(OrderState::Asked { .. } | OrderState::Awaited) => {}
             Some(OrderState::Done(worker)) if starts => {
                 // The worker's name is proposed again until it is in the log.
                 if let Some(worker) = worker.clone().filter(|_| machine.worker.is_none()) {
@@ -261,6 +303,7 @@ impl Orders {
             }
             FleetTask::Prices => needs.prices_mut().done(context, results.remove(0)),
             FleetTask::List => self.listed(context, needs, &look, results.remove(0)),
+            FleetTask::Resize(_) => self.resized(context, needs, &look, results.remove(0)),
             FleetTask::Start => {
                 let results = self.record(context.now_ms(), results);
                 started(context, needs, &look, &group, &results);
@@ -280,15 +323,20 @@ impl Orders {
 
     /// Records the results of starts or stops, and returns those that are still of interest.
     fn record(&mut self, now_ms: u64, mut results: Vec<FleetDone>) -> Vec<FleetDone> {
-        results.retain(|FleetDone { order, result, .. }| {
-            let starts = order.task == FleetTask::Start;
+        results.retain(|done| {
+            let machine = &done.order.machine;
+            let starts = done.order.task == FleetTask::Start;
             let known = self
                 .by_machine
-                .get_mut(&order.machine)
+                .get_mut(machine)
                 .filter(|known| known.starts == starts);
             let Some(known) = known else { return false };
-            known.stage = match result {
+            known.stage = match &done.result {
                 Ok(workers) => OrderState::Done(workers.first().cloned()),
+                Err(_) if starts && done.hint == Some(FleetHint::Resize) => {
+                    self.resizes.add(machine, now_ms);
+                    OrderState::Awaited
+                }
                 Err(_) => OrderState::Failed {
                     again_ms: now_ms + RETRY_DELAY_MS,
                 },
@@ -328,7 +376,53 @@ impl Orders {
         }
     }
 
-    /// Reconciles the state with a group's instances. Adopts those that the group started by itself, e.g. as
+    /// Handles the result of a resize. Machines that it has neither brought nor given up wait for the next.
+    fn resized(
+        &mut self,
+        context: &mut Context,
+        needs: &mut Needs,
+        look: &PoolEvaluation,
+        done: FleetDone,
+    ) {
+        let group = done.order.group.as_str();
+        let awaited_before = self.resizes.awaited(look, group).len();
+        if let Ok(workers) = &done.result {
+            self.compare(context, needs, look, group, workers);
+        }
+        if self.resizes.awaited(look, group).len() < awaited_before {
+            needs.started(&look.name, group);
+        }
+
+        match (&done.result, &done.hint) {
+            (Err(why), Some(FleetHint::Retry)) => needs.retry(context, look, group, why),
+            (Err(why), _) | (Ok(_), Some(FleetHint::Trouble(why))) => {
+                let again_ms = context.now_ms() + RETRY_DELAY_MS;
+                for batch in batches(self.resizes.asked(look, group), usize::MAX) {
+                    let names: Vec<&str> = batch.iter().map(|one| one.name.as_str()).collect();
+                    for name in &names {
+                        self.end_wait(name, OrderState::Failed { again_ms });
+                    }
+                    give_up(context, needs, look, group, &names, why);
+                }
+            }
+            (Ok(_), _) => {}
+        }
+        self.resizes.postpone(look, group, context.now_ms());
+    }
+
+    /// Ends a machine's wait for a resize, with the result that its start would have had.
+    fn end_wait(&mut self, machine: &str, stage: OrderState) {
+        self.resizes.remove(machine);
+        self.by_machine.insert(
+            machine.to_owned(),
+            Order {
+                starts: true,
+                stage,
+            },
+        );
+    }
+
+    /// Reconciles the state with a group's instances. Adopts those that the group started by itself, after a resize or as
     /// replacements, and retires machines whose instance is gone.
     fn compare(
         &mut self,
@@ -339,18 +433,24 @@ impl Orders {
         workers: &[String],
     ) {
         let there: BTreeSet<&str> = workers.iter().map(String::as_str).collect();
-        // A fleet that can't know a worker's name lists the machine's.
-        let names = look
-            .machines
-            .iter()
-            .flat_map(|machine| machine.worker.iter().chain([&machine.name]));
-        let known: BTreeSet<&str> = names.map(String::as_str).collect();
+        let known = self.known_names(look);
+        let mut unknown = there.clone();
+        unknown.retain(|worker| !known.contains(*worker));
+
+        for machine in self.resizes.awaited(look, group) {
+            let Some(worker) = unknown.pop_first() else {
+                break;
+            };
+            self.end_wait(&machine.name, OrderState::Done(Some(worker.to_owned())));
+            name_machine(context, look, group, &machine.name, worker.to_owned());
+        }
+
         // Nothing is adopted while a start is unanswered: any unknown instance could be that machine.
         let is_starting = look
             .machines
             .iter()
             .any(|machine| self.is_starting(&machine.name));
-        for worker in there.difference(&known).take(if is_starting {
+        for worker in unknown.iter().take(if is_starting {
             0
         } else {
             MAX_ADOPTED_INSTANCES
@@ -380,6 +480,29 @@ impl Orders {
             }
         }
     }
+
+    /// The names under which a pool's machines may be listed.
+    fn known_names<'a>(&'a self, look: &'a PoolEvaluation) -> BTreeSet<&'a str> {
+        let mut names = BTreeSet::new();
+        for machine in &look.machines {
+            // A fleet that can't know a worker's name lists the machine's.
+            names.insert(machine.name.as_str());
+            names.extend(self.worker_of(machine));
+        }
+        names
+    }
+
+    /// The name of a machine's worker, even if the fleet has only just reported it.
+    fn worker_of<'a>(&'a self, machine: &'a MachineView) -> Option<&'a str> {
+        let reported = match self.by_machine.get(&machine.name) {
+            Some(Order {
+                starts: true,
+                stage: OrderState::Done(worker),
+            }) => worker.as_deref(),
+            _ => None,
+        };
+        machine.worker.as_deref().or(reported)
+    }
 }
 
 /// Acts on the results of one call that started machines of a group.
@@ -396,7 +519,6 @@ fn started(
         needs.started(&look.name, group);
     }
     let Some(FleetDone {
-        order: first,
         result: Err(why),
         hint,
         ..
@@ -413,10 +535,31 @@ fn started(
     if *hint == Some(FleetHint::Retry) {
         return needs.retry(context, look, group, why);
     }
+    if *hint == Some(FleetHint::Resize) {
+        let reason = format!("it falls back to setting the group's desired capacity: {why}");
+        return needs.decide(context, &look.name, (look.count(), look.count()), reason);
+    }
+
+    let machines: Vec<&str> = failed.iter().map(|done| &*done.order.machine).collect();
+    give_up(context, needs, look, group, &machines, why);
+}
+
+/// Retires the machines of one batch that couldn't be started, and rests their group or zone.
+fn give_up(
+    context: &mut Context,
+    needs: &mut Needs,
+    look: &PoolEvaluation,
+    group: &str,
+    failed: &[&str],
+    why: &str,
+) {
+    let Some(&first) = failed.first() else {
+        return;
+    };
     if let Some(machine) = look
         .machines
         .iter()
-        .find(|one| one.name == first.machine && one.launch.is_some())
+        .find(|one| one.name == first && one.launch.is_some())
     {
         return abandon(
             context,
@@ -429,7 +572,7 @@ fn started(
     needs.rest(&look.name, group, context.now_ms(), why);
     let reason = format!("it couldn't be started: {why}");
     let decision = match failed.len() {
-        1 => format!("{}: {reason}", first.machine),
+        1 => format!("{first}: {reason}"),
         count => format!("{count} machines couldn't be started: {why}"),
     };
     needs.decide(
@@ -443,7 +586,7 @@ fn started(
     );
     failed
         .iter()
-        .for_each(|done| retire(context, &done.order.machine, &reason));
+        .for_each(|machine| retire(context, machine, &reason));
 }
 
 /// Proposes to link a machine to its worker. An empty `machine` adds a new machine.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use coordinator_core::{CallId, FleetDone, FleetOrder, FleetTask, Input, Settings};
+use coordinator_core::{CallId, FleetDone, FleetHint, FleetOrder, FleetTask, Input, Settings};
 use proto::v1::{
     AttemptKey, Capacity, Cause, Ended, JobSpec, NodeReady, OpenSession, PoolSettings, Report,
     ReportItem, Role, report_item::Item, worker_message::Message as Up,
@@ -32,6 +32,10 @@ pub struct Cloud {
     pub starts: Vec<(String, usize)>,
     /// The highest number of machines that a scaling policy was asked for.
     pub most_needed: u32,
+    /// Whether the group refuses to start machines by name, and grows only by resizes.
+    pub only_resizes: bool,
+    /// Whether the answers to resizes are lost, as they are with their leader.
+    pub loses_resizes: bool,
     calls: u64,
 }
 
@@ -82,6 +86,8 @@ impl Cloud {
             instances,
             starts,
             most_needed: 0,
+            only_resizes: false,
+            loses_resizes: false,
             calls: 100,
         }
     }
@@ -192,11 +198,14 @@ impl Cloud {
             if call[0].task == FleetTask::Start {
                 self.starts.push((call[0].zone.clone(), call.len()));
             }
+            let is_lost = self.loses_resizes && matches!(call[0].task, FleetTask::Resize(_));
             let done = call
                 .into_iter()
                 .map(|order| self.carry_out(order))
                 .collect();
-            self.harness.step(Input::Fleet(done));
+            if !is_lost {
+                self.harness.step(Input::Fleet(done));
+            }
         }
         for number in 0..self.instances.len() {
             if !self.instances[number].is_gone
@@ -207,9 +216,26 @@ impl Cloud {
         }
     }
 
+    /// Starts instances until the pool `cpu` has `size`. Returns the reason if it can't.
+    fn resize(&mut self, size: u32) -> Option<FleetHint> {
+        while self.living().count() < size as usize {
+            if self.launch("", "").is_none() {
+                return Some(FleetHint::Trouble("VcpuLimitExceeded".to_owned()));
+            }
+        }
+        None
+    }
+
     fn carry_out(&mut self, order: FleetOrder) -> FleetDone {
+        let hint = match order.task {
+            FleetTask::Start if self.only_resizes => Some(FleetHint::Resize),
+            FleetTask::Resize(size) => self.resize(size),
+            _ => None,
+        };
+
         let numbers = || 0..self.instances.len();
         let result = match order.task {
+            FleetTask::Start if self.only_resizes => Err("ec2:CreateFleet is denied".to_owned()),
             FleetTask::Start => {
                 let known = numbers()
                     .find(|number| self.instances[*number].machine == order.machine)
@@ -225,7 +251,7 @@ impl Cloud {
                 }
                 Ok(Vec::new())
             }
-            FleetTask::List => {
+            FleetTask::List | FleetTask::Resize(_) => {
                 let is_listed =
                     |instance: &Instance| !instance.is_gone && instance.pool == order.pool;
                 Ok(numbers()
@@ -248,7 +274,7 @@ impl Cloud {
         FleetDone {
             order,
             result,
-            hint: None,
+            hint,
             zones,
         }
     }

@@ -380,7 +380,7 @@ fn in_metrics_mode_the_need_is_published_and_the_grid_only_stops_machines() {
     let published = |orders: &[FleetOrder]| -> Vec<(u32, u32, u64)> {
         let figures = orders.iter().filter_map(|order| match order.task {
             FleetTask::Publish(metrics) => Some((metrics.needed, metrics.present, metrics.queued)),
-            FleetTask::Start => panic!("{order:?}"),
+            FleetTask::Start | FleetTask::Resize(_) => panic!("{order:?}"),
             FleetTask::Stop | FleetTask::List | FleetTask::Prices => None,
         });
         figures.collect()

@@ -105,7 +105,7 @@ impl World<'_> {
             _ if fault == Some(Fault::Undone) => Vec::new(),
             FleetTask::Start => self.start(pool, &order),
             FleetTask::Stop => self.stop(&order),
-            FleetTask::Publish(_) | FleetTask::Prices => Vec::new(),
+            FleetTask::Resize(_) | FleetTask::Publish(_) | FleetTask::Prices => Vec::new(),
             FleetTask::List => self
                 .machines
                 .values()

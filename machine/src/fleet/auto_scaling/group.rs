@@ -4,7 +4,7 @@ use anyhow::Context;
 use aws_config::SdkConfig;
 use aws_sdk_autoscaling::{
     Client,
-    types::{AutoScalingGroup, Instance, ScalingActivityStatusCode},
+    types::{Activity, AutoScalingGroup, Instance, ScalingActivityStatusCode},
 };
 
 use crate::aws::AwsError;
@@ -57,37 +57,55 @@ impl Group {
     }
 
     /// The reason why the group lacks instances, such as a KMS key that ends each one right after its launch. AWS gives it
-    /// only in the group's activities, newest first, which the role may not be allowed to read.
+    /// only in the group's activities.
     pub async fn failed_launch(&self, described: &AutoScalingGroup) -> Option<String> {
         if desired(described) <= staying(described).count() {
             return None;
         }
-        let newest = self
+        let newest = self.activities(1).await?.into_iter().find(has_failed)?;
+        newest.status_message
+    }
+
+    /// The group's last activities, newest first; `None` if they can't be read, which the role may not be allowed to.
+    pub async fn activities(&self, count: i32) -> Option<Vec<Activity>> {
+        let call = self
             .client
             .describe_scaling_activities()
             .auto_scaling_group_name(&self.name)
-            .max_records(1);
-        let activity = newest.send().await.ok()?.activities?.into_iter().next()?;
-        let has_failed = matches!(
-            activity.status_code?,
-            ScalingActivityStatusCode::Failed | ScalingActivityStatusCode::Cancelled
-        );
-        activity.status_message.filter(|_| has_failed)
+            .max_records(count);
+        Some(call.send().await.ok()?.activities.unwrap_or_default())
     }
+}
+
+pub fn has_failed(activity: &Activity) -> bool {
+    matches!(
+        activity.status_code(),
+        Some(ScalingActivityStatusCode::Failed | ScalingActivityStatusCode::Cancelled)
+    )
 }
 
 /// The ids of the instances that aren't leaving the group.
 pub fn staying(group: &AutoScalingGroup) -> impl Iterator<Item = &str> {
-    let stays = |instance: &&Instance| {
+    staying_instances(group).filter_map(Instance::instance_id)
+}
+
+/// The number of instances that count towards the desired capacity.
+pub fn serving(group: &AutoScalingGroup) -> usize {
+    staying(group).count().saturating_sub(in_standby(group))
+}
+
+/// Whether a lower desired capacity would terminate neither a present instance nor a new one.
+pub fn is_protected(group: &AutoScalingGroup) -> bool {
+    group.new_instances_protected_from_scale_in() == Some(true)
+        && staying_instances(group).all(|instance| instance.protected_from_scale_in() == Some(true))
+}
+
+fn staying_instances(group: &AutoScalingGroup) -> impl Iterator<Item = &Instance> {
+    group.instances().iter().filter(|instance| {
         !LEAVING_STATE_PREFIXES
             .iter()
             .any(|going| state(instance).starts_with(going))
-    };
-    group
-        .instances()
-        .iter()
-        .filter(stays)
-        .filter_map(Instance::instance_id)
+    })
 }
 
 /// The number of instances that the desired capacity doesn't include although they stay.
@@ -103,11 +121,17 @@ pub fn desired(group: &AutoScalingGroup) -> usize {
     usize::try_from(group.desired_capacity().unwrap_or_default()).unwrap_or_default()
 }
 
+pub fn min_size(group: &AutoScalingGroup) -> usize {
+    usize::try_from(group.min_size().unwrap_or_default()).unwrap_or_default()
+}
+
+pub fn max_size(group: &AutoScalingGroup) -> usize {
+    usize::try_from(group.max_size().unwrap_or_default()).unwrap_or_default()
+}
+
 /// The number of further instances that the group's maximum size allows.
 pub fn room(group: &AutoScalingGroup) -> usize {
-    usize::try_from(group.max_size().unwrap_or_default())
-        .unwrap_or_default()
-        .saturating_sub(desired(group))
+    max_size(group).saturating_sub(desired(group))
 }
 
 fn state(instance: &Instance) -> &str {

@@ -11,6 +11,7 @@ use aws_sdk_autoscaling::{
     operation::launch_instances::LaunchInstancesOutput, types::RetryStrategy,
 };
 use backon::{ConstantBuilder, Retryable};
+use millgrid_aws::denial;
 use sha2::{Digest, Sha256};
 
 use super::group::{self, Group};
@@ -25,6 +26,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_ROUNDS: usize = 4;
 /// The length of an idempotency token; AWS allows 64 characters.
 const TOKEN_LENGTH: usize = 40;
+/// Beside denials, the beginnings of the codes that refuse this way of launching, whatever the capacity. The call is invalid
+/// for a group with a launch configuration, or with both Spot and On-Demand instances.
+const UNAVAILABLE: [&str; 4] = [
+    "AuthFailure",
+    "MaxFleetCountExceeded",
+    "UnsupportedOperation",
+    "ValidationError",
+];
 
 /// The reason why a group launched fewer instances than requested.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +57,14 @@ impl Shortfall {
             .values()
             .flatten()
             .any(|refusal| aws::is_throttling(&refusal.code))
+    }
+
+    /// Whether `LaunchInstances` is denied or unavailable, so that the group may still be able to launch by itself.
+    pub fn is_unavailable(&self) -> bool {
+        self.refusals.values().flatten().any(|refusal| {
+            let code = refusal.code.as_str();
+            aws::is_denial(code) || UNAVAILABLE.iter().any(|known| code.starts_with(known))
+        })
     }
 }
 
@@ -218,7 +235,7 @@ fn read(answer: LaunchInstancesOutput, count: usize) -> (Vec<String>, Vec<Refusa
     }
     let refusal = |code: Option<String>, message: Option<String>| Refusal {
         code: code.unwrap_or_else(|| "no instance, and no reason".to_owned()),
-        message: message.unwrap_or_default().replace('\n', " "),
+        message: denial::readable(&message.unwrap_or_default()),
     };
     let refusals: Vec<Refusal> = answer
         .errors
@@ -299,6 +316,9 @@ mod tests {
             "group `g`: VcpuLimitExceeded in a, b; Unsupported in a: Vcpu: Unsu"
         );
         assert!(!over_quota.is_throttled());
+        assert!(!over_quota.is_unavailable());
+        assert!(shortfall(&[("a", &["UnauthorizedOperation"])]).is_unavailable());
+        assert!(shortfall(&[("a", &["MaxFleetCountExceeded"])]).is_unavailable());
         assert!(shortfall(&[("a", &["Unsupported", "RequestLimitExceeded"])]).is_throttled());
     }
 }

@@ -48,6 +48,23 @@ run "metrics_mode_lets_coordinators_publish" {
   }
 }
 
+run "coordinators_resize_only_the_pools" {
+  command = plan
+
+  assert {
+    condition = toset(flatten([
+      for statement in data.aws_iam_policy_document.coordinator["c1"].statement : [for resource in statement.resources : basename(resource)]
+      if contains(statement.actions, "autoscaling:SetDesiredCapacity")
+    ])) == toset(["lab-big", "lab-cpu"])
+    error_message = "A coordinator sets the capacity of the pools' groups, and of no other."
+  }
+
+  assert {
+    condition     = !contains(flatten(data.aws_iam_policy_document.coordinator["c1"].statement[*].actions), "ec2:RunInstances")
+    error_message = "A coordinator launches only what a group's template describes."
+  }
+}
+
 run "ec2_alone_takes_the_roles" {
   command = plan
 
