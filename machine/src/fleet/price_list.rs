@@ -42,14 +42,13 @@ pub fn region(config: &SdkConfig) -> anyhow::Result<&str> {
         .as_ref())
 }
 
-/// The nearest of the few regions that serve a partition's price list. GovCloud has none.
+/// The region that serves a partition's price list. GovCloud has none. Frankfurt and Mumbai serve it too, but organizations
+/// that deny other regions exempt only us-east-1.
 fn price_list_region(region: &str) -> Option<&'static str> {
     match region.split('-').next()? {
         _ if region.contains("-gov-") || region.contains("-iso") => None,
         "cn" => Some("cn-northwest-1"),
         "eusc" => Some("eusc-de-east-1"),
-        "eu" => Some("eu-central-1"),
-        "ap" => Some("ap-south-1"),
         _ => Some("us-east-1"),
     }
 }
@@ -70,7 +69,8 @@ mod tests {
     fn prices_come_from_the_regions_own_partition() {
         for (region, expected) in [
             ("sa-east-1", (Some("us-east-1"), "USD")),
-            ("eu-north-1", (Some("eu-central-1"), "USD")),
+            ("eu-north-1", (Some("us-east-1"), "USD")),
+            ("ap-southeast-2", (Some("us-east-1"), "USD")),
             ("cn-north-1", (Some("cn-northwest-1"), "CNY")),
             ("us-gov-west-1", (None, "USD")),
         ] {

@@ -4,7 +4,7 @@ import statistics
 import subprocess
 
 import pytest
-from emulator import ZONES, prices
+from emulator import REGION, ZONES, prices
 from programs import TIMEOUT_SECONDS, Grid, environment, needs_programs, until
 
 pytestmark = needs_programs
@@ -38,6 +38,13 @@ def test_each_type_of_a_group_has_the_price_of_its_purchase_option(aws, tmp_path
     denied = fetch(aws, tmp_path)
     assert (denied.returncode, denied.stdout) == (1, "")
     assert "allow pricing:GetProducts" in denied.stderr
+
+
+def test_an_account_with_one_region_gets_its_prices(aws, tmp_path):
+    aws.add_group(GROUP)
+    aws.restrictions.regions = {REGION}
+    assert "price m7i.xlarge" in fetch(aws, tmp_path).stdout
+    assert {call.region for call in aws.calls if call.service == "pricing"} == {"us-east-1"}
 
 
 def test_a_declared_pool_has_a_price_before_its_first_machine(aws, tmp_path):
