@@ -8,7 +8,15 @@ use crate::PoolTerms;
 pub const DEFAULT_MAX_CPUS: u32 = 512;
 
 /// The default pools. Each has an instance type in every region that AWS enables by default.
-pub const DEFAULT_POOLS: [DefaultPool; 11] = [
+pub const DEFAULT_POOLS: [DefaultPool; 12] = [
+    // The only pool that release 0.2 gave a grid. Scripts rely on its name.
+    pool(
+        "cpu",
+        4,
+        16,
+        0.192,
+        &["m6i.xlarge", "m6a.xlarge", "m7i.xlarge", "m5.xlarge"],
+    ),
     pool(
         "cpu2",
         2,
