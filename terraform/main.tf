@@ -31,6 +31,7 @@ module "grid" {
   size                  = var.size
   wait_for_coordinators = var.wait_for_coordinators
   auto_prices           = var.auto_prices
+  plain_groups          = var.plain_groups
   shared_limits         = var.shared_limits
   owner_folders         = var.owner_folders
   webhook_parameters    = var.webhook_parameters

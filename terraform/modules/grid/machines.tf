@@ -12,6 +12,7 @@ locals {
     for name, type in data.aws_ec2_instance_type.this : name => {
       vcpus        = type.default_vcpus
       memory_mib   = type.memory_size
+      is_free_tier = type.free_tier_eligible
       architecture = contains(type.supported_architectures, "arm64") ? "arm64" : "amd64"
       # AWS counts a fraction of a GPU as 0, and the machine sees one device.
       has_gpu_fraction = anytrue([for gpu in type.gpus : gpu.count == 0])

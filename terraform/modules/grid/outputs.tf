@@ -96,6 +96,8 @@ output "facts" {
     alarm_subscribers = length(var.emails)
     owner_folders     = var.owner_folders != null
     ebs_key           = local.ebs_key
+    plain_groups      = var.plain_groups
+    free_tier_types   = [for name, type in local.types : name if type.is_free_tier == true]
     addons = {
       with         = var.with
       event_stream = local.has_events && local.event_routes.kinesis

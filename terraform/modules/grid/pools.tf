@@ -50,6 +50,7 @@ module "pool" {
   root                 = local.boot[each.key].root
   instance_types       = each.value.instance_types
   spot                 = each.value.spot
+  plain_group          = var.plain_groups
   metrics_mode         = each.value.metrics_mode
   gangs                = each.value.gangs
   placement_group      = each.value.placement_group

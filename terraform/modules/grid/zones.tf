@@ -58,14 +58,26 @@ locals {
   zones = coalesce(local.given_zones, slice(local.suitable_zones, 0, min(3, length(local.suitable_zones))))
 
   # `instance_types` and `locations` are the two columns of one table.
+  types_in_zones = {
+    for name, offered in data.aws_ec2_instance_type_offerings.pool : name => [
+      for row, type in offered.instance_types : type if contains(coalescelist(var.pools[name].zone[*], local.zones), offered.locations[row])
+    ]
+  }
+  pool_types = {
+    for name, offered in data.aws_ec2_instance_type_offerings.pool : name => (var.plain_groups
+      ? try([[for type in var.pools[name].instance_types : type if contains(local.types_in_zones[name], type)][0]], [])
+      : [for type in var.pools[name].instance_types : type if contains(offered.instance_types, type)]
+    )
+  }
   offering_zones = {
     for name, offered in data.aws_ec2_instance_type_offerings.pool : name => [
-      for row, type in offered.instance_types : offered.locations[row] if contains(var.pools[name].instance_types, type)
+      for row, type in offered.instance_types : offered.locations[row] if contains(local.pool_types[name], type)
     ]
   }
   pools = {
     for name, offered in data.aws_ec2_instance_type_offerings.pool : name => merge(var.pools[name], {
-      instance_types = [for type in var.pools[name].instance_types : type if contains(offered.instance_types, type)]
+      instance_types = local.pool_types[name]
+      spot           = var.pools[name].spot && !var.plain_groups
       zones          = [for zone in local.zones : zone if contains(local.offering_zones[name], zone)]
     }) if length(setintersection(coalescelist(var.pools[name].zone[*], local.zones), local.offering_zones[name])) > 0
   }

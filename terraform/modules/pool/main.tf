@@ -7,8 +7,9 @@ locals {
     "tasks-use-role" = "Tasks of this machine may ask for its metadata.\n"
   } : {})
   multi_node = var.gangs || var.placement_group || var.efa
-  # Neither a cluster placement group nor EFA traffic spans zones.
-  zone = var.zone != null ? var.zone : var.placement_group || var.efa ? keys(var.subnets)[0] : null
+  # Neither a cluster placement group nor EFA traffic spans zones, and without EC2 Fleet the grid can't choose one for a job.
+  needs_one_zone = var.placement_group || var.efa || (var.gangs && var.plain_group)
+  zone           = var.zone != null ? var.zone : local.needs_one_zone ? keys(var.subnets)[0] : null
   config = merge({
     pool     = var.name
     identity = "aws"
@@ -204,24 +205,38 @@ resource "aws_autoscaling_group" "this" {
   force_delete              = true
   enabled_metrics           = ["GroupInServiceInstances", "GroupPendingInstances", "GroupTerminatingInstances", "GroupTotalInstances"]
 
-  mixed_instances_policy {
-    instances_distribution {
-      on_demand_base_capacity                  = 0
-      on_demand_percentage_above_base_capacity = var.spot ? 0 : 100
-      spot_allocation_strategy                 = "price-capacity-optimized"
-    }
+  dynamic "launch_template" {
+    for_each = var.plain_group ? [1] : []
 
-    launch_template {
-      launch_template_specification {
-        launch_template_id = aws_launch_template.this.id
-        version            = "$Latest"
+    content {
+      id      = aws_launch_template.this.id
+      version = "$Latest"
+    }
+  }
+
+  # A group with this policy launches through EC2 Fleet.
+  dynamic "mixed_instances_policy" {
+    for_each = var.plain_group ? [] : [1]
+
+    content {
+      instances_distribution {
+        on_demand_base_capacity                  = 0
+        on_demand_percentage_above_base_capacity = var.spot ? 0 : 100
+        spot_allocation_strategy                 = "price-capacity-optimized"
       }
 
-      dynamic "override" {
-        for_each = var.instance_types
+      launch_template {
+        launch_template_specification {
+          launch_template_id = aws_launch_template.this.id
+          version            = "$Latest"
+        }
 
-        content {
-          instance_type = override.value
+        dynamic "override" {
+          for_each = var.instance_types
+
+          content {
+            instance_type = override.value
+          }
         }
       }
     }

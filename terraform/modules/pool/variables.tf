@@ -55,6 +55,17 @@ variable "spot" {
   description = "Whether all machines are spot instances. The grid starts each by a call that knows no mixture."
 }
 
+variable "plain_group" {
+  type        = bool
+  default     = false
+  description = "Whether the group has no mixed instances policy, for an account that may not use EC2 Fleet. It then needs one On-Demand type, and a pool with `gangs` stays in one zone."
+
+  validation {
+    condition     = !var.plain_group || (!var.spot && length(var.instance_types) == 1)
+    error_message = "A plain group has one instance type, and no Spot instances."
+  }
+}
+
 variable "metrics_mode" {
   type        = bool
   default     = false
@@ -87,7 +98,7 @@ variable "efa" {
 variable "zone" {
   type        = string
   default     = null
-  description = "The only zone of the pool's machines; null: all zones, or the first one with `placement_group` or `efa`."
+  description = "The only zone of the pool's machines; null: all zones, or the first one with `placement_group`, `efa`, or `gangs` in a plain group."
 
   validation {
     condition     = var.zone == null ? true : contains(keys(var.subnets), var.zone)

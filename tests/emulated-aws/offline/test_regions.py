@@ -28,6 +28,18 @@ def test_pools_keep_the_types_and_zones_that_are_offered(terraform, aws, tmp_pat
 
 
 @pytest.mark.soak
+def test_plain_groups_are_on_demand_with_one_type_that_is_offered(terraform, aws, tmp_path):
+    pools = {
+        "absent": pool("m6a.xlarge", if_offered=True),
+        "mpi": pool("m6a.large", "m7i-flex.large", "m6i.large", spot=True, gangs=True),
+    }
+    facts = stock(terraform, tmp_path, region="eu-north-1", size="small", pools=pools, plain_groups=True).facts()
+    (mpi,) = facts["pools"].values()
+    assert (mpi["instance_types"], mpi["spot"], len(mpi["zones"])) == (["m7i-flex.large"], False, 1)
+    assert facts["plain_groups"] and facts["free_tier_types"] == ["m7i-flex.large"]
+
+
+@pytest.mark.soak
 @pytest.mark.parametrize(
     "inputs, refusal",
     [

@@ -123,6 +123,26 @@ run "all_machines_are_of_one_kind" {
   }
 }
 
+run "a_plain_group_needs_no_fleet" {
+  command = plan
+
+  variables {
+    plain_group    = true
+    instance_types = ["m7i.xlarge"]
+    gangs          = true
+  }
+
+  assert {
+    condition     = length(aws_autoscaling_group.this.mixed_instances_policy) == 0 && length(aws_autoscaling_group.this.launch_template) == 1
+    error_message = "A mixed instances policy would launch through EC2 Fleet."
+  }
+
+  assert {
+    condition     = aws_autoscaling_group.this.vpc_zone_identifier == toset(["subnet-1"])
+    error_message = "The desired capacity can't choose a zone for a multi-node job."
+  }
+}
+
 run "in_metrics_mode_aws_only_scales_out" {
   command = plan
 
