@@ -25,6 +25,9 @@ use crate::failure::{Failure, aws::failed};
 const PLUGIN: &str = "session-manager-plugin";
 /// Later versions read the session's token from the environment, where other users can't see it.
 const LAST_VERSION_WITHOUT_VARIABLE: [u32; 4] = [1, 2, 497, 0];
+/// The oldest version that AWS supports. It is the first that signs its connection, with credentials that it finds itself.
+const OLDEST_SUPPORTED_VERSION: [u32; 4] = [1, 2, 764, 0];
+const INSTALL_PAGE: &str = "https://docs.aws.amazon.com/systems-manager/latest/userguide/session-manager-working-with-install-plugin.html";
 const RESPONSE_VARIABLE: &str = "AWS_SSM_START_SESSION_RESPONSE";
 /// The plugin prints this once it listens.
 const READY: &str = "Waiting for connections";
@@ -33,7 +36,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The installed Session Manager plugin.
 pub struct Plugin {
-    reads_variable: bool,
+    /// Empty if the plugin doesn't report it.
+    version: Vec<u32>,
 }
 
 impl Plugin {
@@ -49,10 +53,8 @@ impl Plugin {
                     io::ErrorKind::NotFound => "isn't on the PATH".to_owned(),
                     _ => format!("can't be run: {error}"),
                 };
-                Failure::not_found(format!("`{PLUGIN}` {problem}")).hint(
-                    "install it from https://docs.aws.amazon.com/systems-manager/latest/userguide/\
-                 session-manager-working-with-install-plugin.html",
-                )
+                Failure::not_found(format!("`{PLUGIN}` {problem}"))
+                    .hint(format!("install it from {INSTALL_PAGE}"))
             })?;
         let version = String::from_utf8_lossy(&output.stdout);
         let version: Vec<u32> = version
@@ -60,10 +62,31 @@ impl Plugin {
             .split('.')
             .map_while(|part| part.parse().ok())
             .collect();
-        Ok(Self {
-            reads_variable: version[..] > LAST_VERSION_WITHOUT_VARIABLE[..],
-        })
+        Ok(Self { version })
     }
+
+    /// Fails if the plugin is known to be older than AWS supports.
+    pub fn check_version(&self) -> Result<(), Failure> {
+        if self.version.is_empty() || self.version[..] >= OLDEST_SUPPORTED_VERSION[..] {
+            return Ok(());
+        }
+
+        let message = format!(
+            "the version of `{PLUGIN}` is {}, and AWS needs {} or newer",
+            dotted(&self.version),
+            dotted(&OLDEST_SUPPORTED_VERSION)
+        );
+        Err(Failure::not_found(message).hint(format!("update it from {INSTALL_PAGE}")))
+    }
+
+    fn reads_variable(&self) -> bool {
+        self.version[..] > LAST_VERSION_WITHOUT_VARIABLE[..]
+    }
+}
+
+fn dotted(version: &[u32]) -> String {
+    let parts: Vec<String> = version.iter().map(ToString::to_string).collect();
+    parts.join(".")
 }
 
 /// An open session.
@@ -110,6 +133,7 @@ impl Session {
 pub struct Opener {
     target: Target,
     plugin: Plugin,
+    config: aws_config::SdkConfig,
     ssm: aws_sdk_ssm::Client,
     scaling: aws_sdk_autoscaling::Client,
     /// The plugin calls this itself, to resume a session.
@@ -132,6 +156,7 @@ impl Opener {
         Ok(Self {
             target: target.clone(),
             plugin,
+            config,
             ssm,
             scaling,
             ssm_url,
@@ -213,7 +238,7 @@ impl Opener {
             "DocumentName": document,
             "Parameters": { "localPortNumber": [port.to_string()] },
         });
-        let mut plugin = match self.start_plugin(&request.to_string(), &response) {
+        let mut plugin = match self.start_plugin(&request.to_string(), &response).await {
             Ok(plugin) => plugin,
             Err(error) => {
                 self.terminate(&id).await;
@@ -239,21 +264,30 @@ impl Opener {
             ),
         };
         self.close(session).await;
-        Err(Failure::unavailable(problem).hint(format!(
-            "check that you can reach ssmmessages.{}.amazonaws.com",
-            self.target.region
-        )))
+        let hint = match self.plugin.check_version() {
+            Err(outdated) => format!("{outdated}; {}", outdated.hint_text()),
+            Ok(()) => format!(
+                "check that you can reach ssmmessages.{}.amazonaws.com",
+                self.target.region
+            ),
+        };
+        Err(Failure::unavailable(problem).hint(hint))
     }
 
-    /// The arguments are those that the AWS CLI passes; the empty one is the profile, which is in the environment.
-    fn start_plugin(&self, request: &str, response: &StartSessionOutput) -> io::Result<Child> {
+    /// The arguments are those that the AWS CLI passes; the empty one is the profile.
+    async fn start_plugin(
+        &self,
+        request: &str,
+        response: &StartSessionOutput,
+    ) -> io::Result<Child> {
         let response = json!({
             "SessionId": response.session_id(),
             "TokenValue": response.token_value(),
             "StreamUrl": response.stream_url(),
         });
         let mut command = Command::new(PLUGIN);
-        if self.plugin.reads_variable {
+        self.pass_credentials(&mut command).await;
+        if self.plugin.reads_variable() {
             command
                 .env(RESPONSE_VARIABLE, response.to_string())
                 .arg(RESPONSE_VARIABLE);
@@ -272,6 +306,23 @@ impl Opener {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
+    }
+
+    /// Gives the plugin the credentials that opened the session. It doesn't know every kind of profile, such as that of
+    /// `aws login`. If they expire before it reconnects, its session is replaced like any other that breaks.
+    async fn pass_credentials(&self, command: &mut Command) {
+        let Ok(credentials) = millgrid_aws::caller::credentials_of(&self.config).await else {
+            return;
+        };
+
+        for name in ["AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SESSION_TOKEN"] {
+            command.env_remove(name);
+        }
+        command.env("AWS_ACCESS_KEY_ID", credentials.access_key_id());
+        command.env("AWS_SECRET_ACCESS_KEY", credentials.secret_access_key());
+        if let Some(token) = credentials.session_token() {
+            command.env("AWS_SESSION_TOKEN", token);
+        }
     }
 
     async fn terminate(&self, id: &str) {

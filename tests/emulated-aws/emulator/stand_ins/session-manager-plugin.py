@@ -17,6 +17,8 @@ if sys.argv[1:] == ["--version"]:
     sys.exit()
 response, _, operation, _, _, _ = sys.argv[1:]
 assert operation == "StartSession"
+# The real one signs its connection, and doesn't know every kind of profile.
+assert "AWS_ACCESS_KEY_ID" in os.environ and "AWS_PROFILE" not in os.environ
 session = json.loads(os.environ.get(response, response))
 
 

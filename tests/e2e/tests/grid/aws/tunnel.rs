@@ -34,6 +34,7 @@ async def main():
 if sys.argv[1] == "--version":
     print("1.2.707.0")
 else:
+    assert os.environ["AWS_ACCESS_KEY_ID"] == "resolved" and "AWS_PROFILE" not in os.environ
     request = json.loads(sys.argv[5])
     asyncio.run(main())
 "#;
@@ -85,12 +86,21 @@ fn commands_share_one_tunnel_which_outlives_its_coordinator_and_lets_a_colleague
         &home.path().join("session-manager-plugin"),
         PLUGIN.as_bytes(),
     );
+    // The plugin gets the credentials, and not the profile that they come from.
+    let profile = "[profile ann]\naws_access_key_id = resolved\naws_secret_access_key = test\n";
+    let aws_config = home.path().join("aws-config");
+    fs::write(&aws_config, profile).unwrap();
     let start = |arguments: &[&str], is_admin: bool| {
         let mut command = bare_millgrid(home.path());
         use_stand_in(&mut command, &url).env(
             "PATH",
             format!("{}:{}", home.path().display(), env::var("PATH").unwrap()),
         );
+        command
+            .env_remove("AWS_ACCESS_KEY_ID")
+            .env_remove("AWS_SECRET_ACCESS_KEY")
+            .env("AWS_CONFIG_FILE", &aws_config)
+            .env("AWS_PROFILE", "ann");
         if is_admin {
             command.envs(
                 ["MILLGRID_CA", "MILLGRID_CERT", "MILLGRID_KEY"]
