@@ -132,7 +132,7 @@ pub async fn configured_region() -> Result<String, Failure> {
     let chain = RegionProviderChain::first_try(EnvironmentVariableRegionProvider::new())
         .or_else(ProfileFileRegionProvider::new());
     let wrong = |message: String| {
-        Failure::usage("", message).hint("pass `--region`, such as `--region eu-central-1`")
+        Failure::usage("", message).hint("pass `--region`, such as `--region us-east-2`")
     };
     let region = chain
         .region()

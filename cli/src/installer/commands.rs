@@ -38,7 +38,7 @@ use crate::{
 /// The verbs of aws.
 #[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
-  millgrid aws up lab --region eu-central-1       # create a grid, and use it from now on
+  millgrid aws up lab                             # create a grid, and use it from now on
   millgrid aws ls                                 # your grids and their monthly cost
   millgrid aws status lab
   millgrid aws upgrade lab                        # roll out the release that you have installed

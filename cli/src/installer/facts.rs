@@ -25,6 +25,12 @@ pub struct Facts {
     pub alarm_subscribers: u32,
     /// The account's default EBS key, if it is customer-managed.
     pub ebs_key: Option<String>,
+    /// Whether the pools' groups do without EC2 Fleet.
+    #[serde(default)]
+    pub plain_groups: bool,
+    /// Those of the grid's instance types that AWS marks as eligible for its Free plan.
+    #[serde(default)]
+    pub free_tier_types: Vec<String>,
     /// The optional services.
     #[serde(default)]
     pub addons: AddonFacts,

@@ -1,7 +1,7 @@
 //! Compares what a grid needs with the account's quotas, before anything is created.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, btree_map::Entry},
     time::{Duration, SystemTime},
 };
 
@@ -10,7 +10,7 @@ use aws_sdk_servicequotas::types::{MetricInfo, ServiceQuota};
 
 use super::{
     account::Account,
-    facts::{CoordinatorFacts, Facts},
+    facts::{CoordinatorFacts, Facts, PoolFacts},
     fargate,
     groups::Group,
     pools::DEFAULT_LIMIT,
@@ -61,6 +61,8 @@ pub struct QuotaDemand {
     wanted: u32,
     /// The vCPUs of the smallest machine of the default pools; `None` if these don't count against the quota.
     smallest_default: Option<u32>,
+    /// Whether pools that the user has named count against the quota.
+    has_named_pools: bool,
     /// The amount that the grid uses already.
     own: u32,
     /// The amount that the account uses, if known without CloudWatch.
@@ -71,6 +73,8 @@ pub struct QuotaDemand {
 enum QuotaVerdict {
     Enough,
     LimitsPools(String),
+    /// Only default pools count against the quota, and not one of their machines fits.
+    NoRoom(String),
     TooLow(String),
 }
 
@@ -172,6 +176,7 @@ impl QuotaDemand {
                     Some(need.smallest_default.unwrap_or(u32::MAX).min(pool.vcpus));
                 continue;
             }
+            need.has_named_pools = true;
             need.users.push(format!("the pool `{name}`"));
             need.wanted += pool.max_size * pool.vcpus;
             // Pools that may be empty can take turns, so there must be room for one machine of the largest.
@@ -215,6 +220,10 @@ impl QuotaDemand {
         })
     }
 
+    fn has_pools(&self) -> bool {
+        self.has_named_pools || self.smallest_default.is_some()
+    }
+
     fn judge(&self, limit: u32, others: u32) -> QuotaVerdict {
         let Self {
             name,
@@ -237,12 +246,13 @@ impl QuotaDemand {
                 "{quota}, but the grid needs {required} for {users}"
             ))
         } else if let Some(smallest) = self.smallest_default.filter(|_| free < *wanted) {
-            let effect = if free < required + smallest {
-                "leaves no room for"
+            if free < required + smallest && !self.has_named_pools {
+                QuotaVerdict::NoRoom(format!(
+                    "{quota}, which leaves no room for the default pools"
+                ))
             } else {
-                "limits"
-            };
-            QuotaVerdict::LimitsPools(format!("{quota}, which {effect} the default pools"))
+                QuotaVerdict::LimitsPools(format!("{quota}, which limits the default pools"))
+            }
         } else if free < *wanted {
             QuotaVerdict::LimitsPools(format!(
                 "{quota}, so pools can't reach their maximum, which takes {wanted} for {users}"
@@ -271,11 +281,66 @@ pub async fn allows(account: &Account, instance_type: &str, spot: bool, vcpus: u
         .is_ok_and(|quota| quota.value() >= Some(f64::from(vcpus)))
 }
 
+/// The Spot pools whose quota is too low for a single machine, while that of On-Demand isn't. Each has the reason. The default
+/// pools of one quota stay together, so they are here only if none of them fits.
+pub async fn pools_without_spot(account: &Account, facts: &Facts) -> BTreeMap<String, String> {
+    let mut limits = BTreeMap::new();
+    let mut pools = BTreeMap::new();
+    for (name, pool) in &facts.pools {
+        let Some(need) = spot_demand(pool) else {
+            continue;
+        };
+        let limit = match limits.entry(need.code) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(new) => {
+                let quota = read_quota(account, &need).await.ok();
+                *new.insert(quota.and_then(|quota| quota.value()))
+            }
+        };
+
+        let vcpus = vcpus_to_fit(pool, facts);
+        if let Some(limit) = limit.filter(|limit| *limit < f64::from(vcpus))
+            && allows(account, &pool.instance_types[0], false, vcpus).await
+        {
+            let reason = format!(
+                "the quota \"{}\" ({}) is {limit} vCPUs",
+                need.name, need.code
+            );
+            pools.insert(name.clone(), reason);
+        }
+    }
+    pools
+}
+
+/// The quota of a Spot pool; `None` for any other.
+fn spot_demand(pool: &PoolFacts) -> Option<QuotaDemand> {
+    let instance_type = pool.instance_types.first().filter(|_| pool.spot)?;
+    QuotaDemand::of_type(instance_type, true)
+}
+
+/// The vCPUs of a Spot pool's machine, or for a default pool, those of the smallest default pool under the same quota.
+fn vcpus_to_fit(pool: &PoolFacts, facts: &Facts) -> u32 {
+    let is_default = |pool: &PoolFacts| pool.shared_limit.as_deref() == Some(DEFAULT_LIMIT);
+    if !is_default(pool) {
+        return pool.vcpus;
+    }
+
+    let code = |pool: &PoolFacts| spot_demand(pool).map(|need| need.code);
+    facts
+        .pools
+        .values()
+        .filter(|other| is_default(other) && code(other) == code(pool))
+        .map(|other| other.vcpus)
+        .fold(pool.vcpus, u32::min)
+}
+
 /// Compares demands with the quotas. Unless `is_strict`, one that is too low is only a warning.
 pub async fn check(account: &Account, needs: &[QuotaDemand], is_strict: bool) -> QuotaReport {
     let mut warnings = Vec::new();
     let mut problems = Vec::new();
     let mut requests = Vec::new();
+    // The problem and the request of each quota that leaves its pools no room.
+    let mut full = Vec::new();
     for need in needs {
         let quota = match read_quota(account, need).await {
             Ok(quota) => quota,
@@ -313,11 +378,23 @@ pub async fn check(account: &Account, needs: &[QuotaDemand], is_strict: bool) ->
                 problems.push(problem);
                 requests.push(request);
             }
+            QuotaVerdict::NoRoom(problem) => full.push((problem, request)),
             QuotaVerdict::TooLow(problem) | QuotaVerdict::LimitsPools(problem) => {
                 warnings.push(format!("{problem}; raise it with {request}"));
             }
         }
     }
+
+    let runs_nothing = full.len() == needs.iter().filter(|need| need.has_pools()).count();
+    for (problem, request) in full {
+        if runs_nothing && is_strict {
+            problems.push(problem);
+            requests.push(request);
+        } else {
+            warnings.push(format!("{problem}; raise it with {request}"));
+        }
+    }
+
     let refusal = (!problems.is_empty()).then(|| {
         Failure::conflict(format!("in {}, {}", account.region, problems.join("; "))).hint(format!(
             "request more in the Service Quotas console or with {}, and run this command again once AWS has approved it",
@@ -400,7 +477,7 @@ async fn read_usage(account: &Account, metric: &MetricInfo) -> Result<u32, Failu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::installer::{facts::PoolFacts, groups::Instance};
+    use crate::installer::groups::Instance;
 
     #[test]
     fn each_family_and_market_has_its_quota() {
@@ -421,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_grid_fits_five_vcpus_and_default_pools_only_warn() {
+    fn a_small_grid_fits_five_vcpus_and_default_pools_need_room_for_their_smallest() {
         let mut facts = Facts::example().as_small();
         facts.pools.get_mut("cpu").unwrap().shared_limit = Some(DEFAULT_LIMIT.to_owned());
         facts.pools.insert(
@@ -441,9 +518,8 @@ mod tests {
         assert!(
             matches!(spot.judge(5, 0), QuotaVerdict::LimitsPools(text) if text.contains("limits the default"))
         );
-        assert!(
-            matches!(spot.judge(0, 0), QuotaVerdict::LimitsPools(text) if text.contains("no room"))
-        );
+        assert!(matches!(spot.judge(0, 0), QuotaVerdict::NoRoom(text) if text.contains("no room")));
+        assert_eq!(vcpus_to_fit(&facts.pools["large"], &facts), 4);
     }
 
     #[test]

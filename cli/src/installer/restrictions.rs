@@ -5,20 +5,52 @@ use std::iter;
 use aws_sdk_freetier::types::AccountPlanType;
 
 use super::{account::Account, console::Console, facts::Facts};
-use crate::failure::{Failure, aws::failed};
+use crate::failure::{
+    Failure,
+    aws::{ORGANIZATION_ADVICE, failed},
+};
 
-/// The only instance types that an account on the Free plan may launch.
-const FREE_PLAN_TYPES: [&str; 6] = [
-    "t3.micro",
-    "t3.small",
-    "t4g.micro",
-    "t4g.small",
-    "c7i-flex.large",
-    "m7i-flex.large",
-];
 const UPGRADE_ADVICE: &str = "move the account to the Paid plan in the Billing console";
 
-const RESTRICTIONS: [Restriction; 6] = [
+/// The account may not use EC2 Fleet, by a policy or by a limit that only AWS Support lifts.
+pub const NO_FLEET: Restriction = Restriction {
+    phrases: &[
+        "MaxFleetCountExceeded",
+        "maximum Fleet Requests",
+        "perform: ec2:CreateFleet",
+    ],
+    advice: "the account may not use EC2 Fleet; pass `--plain-groups` to `millgrid aws up` to do without it",
+    needs_action: true,
+};
+/// The account's Spot quota is used up, or is lower than Service Quotas reports.
+pub const SPOT_QUOTA: Restriction = Restriction {
+    phrases: &["MaxSpotInstanceCountExceeded", "Max spot instance count"],
+    advice: "request more vCPUs for Spot in the Service Quotas console, or choose On-Demand pools, as in `--pool \
+             default:on_demand`",
+    needs_action: true,
+};
+/// The account can't launch any instance.
+pub const BLOCKED: Restriction = Restriction {
+    phrases: &["account is currently blocked"],
+    advice: "AWS hasn't verified this account; ask AWS Support to unblock it",
+    needs_action: true,
+};
+
+/// The first that fits is reported, so the more specific ones come first.
+const RESTRICTIONS: [Restriction; 11] = [
+    BLOCKED,
+    NO_FLEET,
+    SPOT_QUOTA,
+    Restriction {
+        phrases: &["service control policy"],
+        advice: ORGANIZATION_ADVICE,
+        needs_action: true,
+    },
+    Restriction {
+        phrases: &["to the machine's role", "only with scale-in protection"],
+        advice: "the coordinators' role or a pool's group lacks what Terraform gave it; check your permissions boundary",
+        needs_action: true,
+    },
     Restriction {
         phrases: &["FreeTierRestrictionError"],
         advice: "AWS's Free plan limits the database; put `accounting_database = { backup_days = 1 }` into \
@@ -57,8 +89,6 @@ const RESTRICTIONS: [Restriction; 6] = [
             "VcpuLimitExceeded",
             "current vCPU limit",
             "limit on the number of vCPUs",
-            "MaxSpotInstanceCountExceeded",
-            "Max spot instance count",
         ],
         advice: "request more vCPUs in the Service Quotas console",
         needs_action: true,
@@ -78,9 +108,12 @@ pub struct Restriction {
 impl Restriction {
     /// The restriction that an error of AWS reports.
     pub fn find(error: &str) -> Option<Self> {
-        RESTRICTIONS
-            .into_iter()
-            .find(|known| known.phrases.iter().any(|phrase| error.contains(phrase)))
+        RESTRICTIONS.into_iter().find(|known| known.is_in(error))
+    }
+
+    /// Whether an error of AWS reports this restriction.
+    pub fn is_in(&self, error: &str) -> bool {
+        self.phrases.iter().any(|phrase| error.contains(phrase))
     }
 }
 
@@ -122,13 +155,54 @@ fn check_free_types(facts: &Facts) -> Result<(), Failure> {
         .filter(|pool| !pool.is_on_ecs())
         .flat_map(|pool| &pool.instance_types);
     let mut types = iter::once(&facts.coordinators.instance_type).chain(workers);
-    let Some(forbidden) = types.find(|name| !FREE_PLAN_TYPES.contains(&name.as_str())) else {
+    let Some(forbidden) = types.find(|name| !facts.free_tier_types.contains(name)) else {
         return Ok(());
     };
-    let allowed = FREE_PLAN_TYPES.join(", ");
-    Err(Failure::conflict(format!("the account is on AWS's Free plan, which can't launch {forbidden}, only {allowed}"))
-        .hint(format!(
-            "nothing was changed; {UPGRADE_ADVICE}, or choose such types, as in `--size small --coordinator-type \
-             t3.small --pool cpu=m7i-flex.large:0..1`"
-        )))
+
+    let message = format!("the account is on AWS's Free plan, which can't launch {forbidden}");
+    Err(Failure::conflict(message).hint(format!(
+        "nothing was changed; {UPGRADE_ADVICE}, or choose types that `aws ec2 describe-instance-types --filters \
+         Name=free-tier-eligible,Values=true` lists, as in `--size small --coordinator-type t3.small --pool \
+         cpu=m7i-flex.large:0..1`"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_refusal_gets_its_own_way_out() {
+        let by_policy = "with an explicit deny in a service control policy";
+        let no_fleet = format!("not authorized to perform: ec2:CreateFleet {by_policy}");
+        let no_vpc = format!("not authorized to perform: ec2:CreateVpc {by_policy}");
+        for (error, advice) in [
+            (
+                "You've reached your quota for maximum Fleet Requests for this account.",
+                "--plain-groups",
+            ),
+            (no_fleet.as_str(), "--plain-groups"),
+            (no_vpc.as_str(), "service control policy"),
+            (
+                "This account is currently blocked and not recognized as a valid account.",
+                "AWS Support",
+            ),
+            ("Max spot instance count exceeded.", "on_demand"),
+        ] {
+            let restriction = Restriction::find(error).unwrap();
+            assert!(restriction.advice.contains(advice), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_free_plan_allows_the_types_that_aws_marks() {
+        let mut facts = Facts::example();
+        facts.coordinators.instance_type = "t8i.small".to_owned();
+        facts.free_tier_types = vec!["t8i.small".to_owned()];
+        let refusal = check_free_types(&facts).unwrap_err();
+        assert!(refusal.to_string().contains("can't launch m7i.xlarge"));
+
+        facts.free_tier_types.push("m7i.xlarge".to_owned());
+        assert!(check_free_types(&facts).is_ok());
+    }
 }

@@ -48,6 +48,9 @@ pub struct Settings {
     /// Whether pools get their prices from AWS.
     #[serde(default)]
     pub auto_prices: bool,
+    /// Whether the pools' groups do without EC2 Fleet, and therefore without Spot and a choice of types.
+    #[serde(default)]
+    pub plain_groups: bool,
     /// Whether each owner has a prefix in the bucket, and credentials for it.
     #[serde(default)]
     pub owner_folders: bool,
@@ -107,6 +110,7 @@ impl Settings {
             zones: None,
             max_cpus: None,
             auto_prices: true,
+            plain_groups: false,
             owner_folders: true,
             emails: Vec::new(),
             with: BTreeSet::new(),
@@ -152,6 +156,7 @@ impl Settings {
             "zones": self.zones,
             "shared_limits": BTreeMap::from_iter(self.max_cpus.map(|cpus| (DEFAULT_LIMIT, cpus))),
             "auto_prices": self.auto_prices,
+            "plain_groups": self.plain_groups,
             "owner_folders": self.owner_folders.then(|| json!({})),
             "emails": self.emails,
             "with": self.with,

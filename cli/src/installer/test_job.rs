@@ -1,14 +1,21 @@
 //! The job with which `up` shows that a worker can start, join and run a task.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use proto::v1::{
-    CancelJobRequest, ExplainJobRequest, GetJobRequest, JobSpec, JobState, SubmitJobRequest,
+    CancelJobRequest, ExplainJobRequest, GetJobRequest, Job, JobSpec, JobState, ListPoolsRequest,
+    Pool, PoolDecision, SubmitJobRequest,
 };
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::{console::ProgressStep, facts::Facts, restrictions::Restriction, wait::POLL_INTERVAL};
+use super::{
+    console::ProgressStep,
+    facts::{Facts, PoolFacts},
+    obstacles::Refusals,
+    restrictions::Restriction,
+    wait::POLL_INTERVAL,
+};
 use crate::{
     failure::Failure,
     grammar::duration::{self, proto_duration},
@@ -27,6 +34,16 @@ pub struct TestJob {
     pub id: Option<u64>,
     /// The reason why it didn't succeed; `None` if it did.
     pub problem: Option<String>,
+    /// The launches for it that AWS has refused for a reason that waiting doesn't cure.
+    #[serde(skip)]
+    pub refusals: Refusals,
+}
+
+/// The pools that AWS would refuse for the same reasons.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PoolKind {
+    is_spot: bool,
+    is_on_ecs: bool,
 }
 
 /// Whether the test would cost only cents.
@@ -38,8 +55,13 @@ pub fn is_cheap(facts: &Facts) -> bool {
 }
 
 impl TestJob {
-    /// Submits the job and waits for it. A job that hasn't ended at the timeout is cancelled.
-    pub async fn run(grid: &client::Grid, step: &ProgressStep, timeout: Duration) -> Self {
+    /// Submits the job and waits for it. The job is cancelled at the timeout, or once AWS has refused all pools for good.
+    pub async fn run(
+        grid: &client::Grid,
+        facts: &Facts,
+        step: &ProgressStep,
+        timeout: Duration,
+    ) -> Self {
         let spec = JobSpec {
             name: "aws-up-test".to_owned(),
             command: vec!["uname".to_owned(), "-a".to_owned()],
@@ -59,10 +81,14 @@ impl TestJob {
                 return Self {
                     id: None,
                     problem: Some(error.to_string()),
+                    refusals: Refusals::new(),
                 };
             }
         };
-        let problem = wait(grid, job_id, step, timeout).await.err();
+        let mut refusals = Refusals::new();
+        let problem = wait(grid, job_id, facts, step, timeout, &mut refusals)
+            .await
+            .err();
         if problem.is_some() {
             // If this fails, the job has ended or will reach its time limit.
             let _ = grid
@@ -76,6 +102,7 @@ impl TestJob {
         Self {
             id: Some(job_id),
             problem,
+            refusals,
         }
     }
 
@@ -95,8 +122,10 @@ impl TestJob {
 async fn wait(
     grid: &client::Grid,
     job_id: u64,
+    facts: &Facts,
     step: &ProgressStep,
     timeout: Duration,
+    refusals: &mut Refusals,
 ) -> Result<(), String> {
     let began = Instant::now();
     // A pool that tries again reports only that it is starting a machine.
@@ -112,7 +141,15 @@ async fn wait(
         {
             Ok(job) if job.state() == JobState::Succeeded => return Ok(()),
             Ok(job) if job_ended(&job) => return Err(explain(grid, job_id).await),
-            Ok(_) => explain(grid, job_id).await,
+            Ok(job) => {
+                if let Ok(listed) = grid.workers().pools(ListPoolsRequest {}).await {
+                    refusals.extend(lasting_refusals(&listed.pools, &job));
+                    if let Some(reason) = final_refusal(refusals, &listed.pools, facts) {
+                        return Err(reason);
+                    }
+                }
+                explain(grid, job_id).await
+            }
             Err(error) => error.to_string(),
         };
         step.show(&progress);
@@ -127,6 +164,51 @@ async fn wait(
             ));
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The refusals for which pools have given up machines since the job was submitted. An earlier one may have been cured.
+fn lasting_refusals(pools: &[Pool], job: &Job) -> Refusals {
+    let nanos = |time: Option<prost_types::Timestamp>| {
+        time.map(|time| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanos))
+    };
+    let is_lasting_refusal = |decision: &&PoolDecision| {
+        let is_new = nanos(decision.time) >= nanos(job.create_time);
+        let needs_action =
+            Restriction::find(&decision.reason).is_some_and(|known| known.needs_action);
+        is_new && needs_action && decision.to < decision.from
+    };
+
+    let mut refusals = Refusals::new();
+    for pool in pools {
+        if let Some(decision) = pool.decisions.iter().rfind(is_lasting_refusal) {
+            refusals.insert(pool.name.clone(), decision.reason.clone());
+        }
+    }
+    refusals
+}
+
+/// The reason why the job will never get a worker: the grid has none, and each kind of pool that it would try was refused.
+fn final_refusal(refusals: &Refusals, pools: &[Pool], facts: &Facts) -> Option<String> {
+    let (name, reason) = refusals.first_key_value()?;
+    if pools.iter().any(|pool| pool.present > 0) {
+        return None;
+    }
+
+    let refused_pools = refusals.keys().filter_map(|name| facts.pools.get(name));
+    let refused_kinds: BTreeSet<PoolKind> = refused_pools.map(PoolKind::of).collect();
+    let mut cpu_pools = facts.pools.values().filter(|pool| pool.gpus == 0);
+    cpu_pools
+        .all(|pool| refused_kinds.contains(&PoolKind::of(pool)))
+        .then(|| format!("pool `{name}`: {reason}"))
+}
+
+impl PoolKind {
+    fn of(pool: &PoolFacts) -> Self {
+        Self {
+            is_spot: pool.spot,
+            is_on_ecs: pool.is_on_ecs(),
+        }
     }
 }
 
@@ -159,4 +241,71 @@ async fn explain(grid: &client::Grid, job_id: u64) -> String {
             .filter(|text| !text.is_empty()),
     );
     parts.join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use prost_types::Timestamp;
+
+    use super::*;
+
+    const REFUSAL: &str = "cpu-1: it couldn't be started: MaxFleetCountExceeded";
+
+    /// The pool `cpu` with one decision, which took it from one machine to `to`.
+    fn pool(seconds: i64, to: u32, reason: &str) -> Pool {
+        let decision = PoolDecision {
+            time: Some(Timestamp { seconds, nanos: 0 }),
+            from: 1,
+            to,
+            reason: reason.to_owned(),
+        };
+        Pool {
+            name: "cpu".to_owned(),
+            decisions: vec![decision],
+            ..Pool::default()
+        }
+    }
+
+    /// Whether a job that was submitted at second 100 is given up.
+    fn ends(pool: Pool, facts: &Facts) -> bool {
+        let job = Job {
+            create_time: Some(Timestamp {
+                seconds: 100,
+                nanos: 0,
+            }),
+            ..Job::default()
+        };
+        let pools = [pool];
+        final_refusal(&lasting_refusals(&pools, &job), &pools, facts).is_some()
+    }
+
+    #[test]
+    fn only_a_new_and_lasting_refusal_ends_the_job() {
+        let facts = Facts::example();
+
+        assert!(ends(pool(101, 0, REFUSAL), &facts));
+        assert!(!ends(pool(99, 0, REFUSAL), &facts));
+        assert!(!ends(pool(101, 0, "InsufficientInstanceCapacity"), &facts));
+        assert!(!ends(
+            pool(101, 1, "it falls back: MaxFleetCountExceeded"),
+            &facts
+        ));
+    }
+
+    #[test]
+    fn the_job_waits_for_a_worker_or_another_kind_of_pool() {
+        let mut facts = Facts::example();
+        let with_worker = Pool {
+            present: 1,
+            ..pool(101, 0, REFUSAL)
+        };
+        assert!(!ends(with_worker, &facts));
+
+        let on_demand = PoolFacts {
+            spot: false,
+            ..facts.pools["cpu"].clone()
+        };
+        facts.pools.insert("steady".to_owned(), on_demand);
+        assert!(!ends(pool(101, 0, REFUSAL), &facts));
+    }
 }

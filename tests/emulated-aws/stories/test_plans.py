@@ -54,7 +54,19 @@ def test_a_new_account_in_osaka_gets_the_plan_of_a_small_grid(aws, plan):
     planned, (warning,) = plan(OSAKA)
     assert planned["size"] == "small" and "gpu" not in planned["pools"]
     assert "is 5 vCPUs, which limits the default pools" in warning
+    assert {"cpu", "cpu2"} <= set(planned["pools"]) and not planned["plain_groups"]
     assert_offered_from_2_to_96_vcpus(planned)
+
+
+@pytest.mark.soak
+def test_a_project_gets_plain_on_demand_groups(aws, plan):
+    aws.restrictions.denies_fleet = aws.restrictions.denies_spot = True
+    aws.restrictions.regions = {"eu-north-1"}
+    # The region doesn't offer the first type.
+    planned, warnings = plan("eu-north-1", "--size=small", "--pool=mpi=m6a.large,m7i.large,m6i.large:0..2:spot:gangs")
+    pool = planned["pools"]["mpi"]
+    assert planned["plain_groups"] and not warnings
+    assert (pool["instance_types"], pool["spot"], pool["multi_node"]) == (["m7i.large"], False, True)
 
 
 def test_every_optional_service_is_planned_with_its_cost(aws, plan):

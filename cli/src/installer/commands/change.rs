@@ -155,10 +155,11 @@ fn keep_choices(plan: &Plan, settings: &mut Settings) -> Result<(), Failure> {
         settings
             .pools
             .retain(|name, pool| !pool.if_offered || facts.pools.contains_key(name));
+        // A plain group has one type, and the others must be there again without it.
         for (name, pool) in settings
             .pools
             .iter_mut()
-            .filter(|(_, pool)| pool.if_offered)
+            .filter(|(_, pool)| pool.if_offered && !facts.plain_groups)
         {
             pool.instance_types
                 .clone_from(&facts.pools[name].instance_types);

@@ -30,6 +30,7 @@ pub struct Summary {
     size: Size,
     zones: Vec<String>,
     with: BTreeSet<Addon>,
+    plain_groups: bool,
     pools: BTreeMap<String, PoolFacts>,
     create: usize,
     change: usize,
@@ -104,6 +105,7 @@ impl Summary {
             size: facts.size(),
             zones: facts.zones.clone(),
             with: facts.addons.with.clone(),
+            plain_groups: facts.plain_groups,
             pools: facts.pools.clone(),
             create,
             change,
@@ -188,6 +190,12 @@ fn details(settings: &Settings, facts: &Facts) -> Vec<String> {
         }
         count => format!("Alarms: sent to {}, who must confirm AWS's first email", counted(count.into(), "recipient")),
     });
+    if facts.plain_groups {
+        details.push(
+            "Groups: plain, without EC2 Fleet, so each pool is On-Demand and has one type"
+                .to_owned(),
+        );
+    }
     if !facts.addons.with.is_empty() {
         details.push(format!("With: {}", addons::list(&facts.addons.with)));
     }

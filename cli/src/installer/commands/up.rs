@@ -23,8 +23,11 @@ use crate::{
         certificates,
         connection::Connection,
         console::Console,
-        embedded, fargate,
+        dry_runs, embedded,
+        facts::Facts,
+        fargate,
         groups::Groups,
+        obstacles::Obstacles,
         parameters::Parameters,
         price_list,
         prices::Prices,
@@ -38,6 +41,28 @@ use crate::{
     view::counted,
 };
 
+/// One run of `up`, once its tools and its account are known.
+struct Up<'a> {
+    args: &'a Args,
+    invocation: &'a Invocation,
+    terraform: Terraform,
+    account: Account,
+}
+
+/// A change that is planned, and not yet confirmed.
+struct Proposal {
+    plan: Plan,
+    record: GridRecord,
+    summary: Summary,
+}
+
+/// A grid whose coordinators run.
+struct Deployed {
+    record: GridRecord,
+    facts: Facts,
+    connection: Connection,
+}
+
 /// Creates or changes a grid.
 pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     let Invocation {
@@ -48,47 +73,148 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     } = invocation;
     let old = state.read()?;
     let old = old.as_ref();
-    let (terraform, account, mut settings) = Box::pin(prepare(args, old, invocation)).await?;
-
-    let pool_groups = terraform.state().outputs()?.pool_groups;
-    let groups = Groups::new(&account, &args.name)
-        .describe(&pool_groups)
-        .await?;
-    let old_pools: Vec<String> = pool_groups.into_keys().collect();
-    old.map_or(Ok(()), |old| {
-        checks::not_shrinking(old, settings.size, &groups)
-    })?;
-    let planner = Planner {
+    let (terraform, account, settings) = Box::pin(prepare(args, old, invocation)).await?;
+    let up = Up {
         args,
         invocation,
-        terraform: &terraform,
-        account: &account,
-        old,
-        groups: &groups,
+        terraform,
+        account,
     };
-    let plan = Box::pin(planner.plan(&mut settings)).await?;
-    let prices = Box::pin(price_list::fetch(
-        &account,
-        &plan.facts()?.coordinators.instance_type,
-    ))
-    .await;
-    let mut record = next_record(old, settings, prices, &account);
-    let summary = Summary::new(&args.name, &record, &plan, &groups, &old_pools)?;
+
+    let proposal = Box::pin(up.propose(old, settings, Obstacles::default())).await?;
+    let Proposal {
+        plan,
+        record,
+        summary,
+    } = &proposal;
     if args.plan {
-        return output.one(&summary, &args.name, || summary.lines());
+        return output.one(summary, &args.name, || summary.lines());
     }
     if plan.steps() > 0 {
         console.explain(&summary.lines());
-        confirm(&args.name, &record, &plan, old.is_none(), *console).await?;
+        confirm(&args.name, record, plan, old.is_none(), *console).await?;
     }
 
-    let offers_test = matches!(record.phase, Phase::Creating | Phase::Growing)
-        && test_job::is_cheap(plan.facts()?);
-    let connection = Box::pin(deploy(&terraform, &plan, &mut record, &account, invocation)).await?;
-    checks::limits_are_enforced(&connection, plan.facts()?, *console).await?;
-    let test_job = test(args, offers_test, &connection, invocation).await?;
-    let report = UpReport::new(state, &record, &connection, test_job).await?;
+    let phase = record.phase;
+    let mut grid = Box::pin(up.carry_out(proposal)).await?;
+    checks::limits_are_enforced(&grid.connection, &grid.facts, *console).await?;
+
+    let mut test_job = None;
+    if up.wants_test(phase, &grid.facts).await {
+        test_job = Some(Box::pin(up.test(&mut grid, phase)).await?);
+    }
+    // Without `--test`, the exit code is only about the coordinators.
+    let test_failure = test_job.as_ref().and_then(|job| job.failure(&args.name));
+    if let Some(failure) = test_failure.filter(|_| args.test) {
+        return Err(failure);
+    }
+
+    let report = UpReport::new(state, &grid.record, &grid.connection, test_job).await?;
     output.one(&report, &args.name, || report.lines())
+}
+
+impl Up<'_> {
+    async fn propose(
+        &self,
+        old: Option<&GridRecord>,
+        mut settings: Settings,
+        obstacles: Obstacles,
+    ) -> Result<Proposal, Failure> {
+        let name = &self.args.name;
+        let pool_groups = self.terraform.state().outputs()?.pool_groups;
+        let groups = Groups::new(&self.account, name)
+            .describe(&pool_groups)
+            .await?;
+        let old_pools: Vec<String> = pool_groups.into_keys().collect();
+        if let Some(old) = old {
+            checks::not_shrinking(old, settings.size, &groups)?;
+        }
+
+        let planner = Planner {
+            args: self.args,
+            invocation: self.invocation,
+            terraform: &self.terraform,
+            account: &self.account,
+            old,
+            groups: &groups,
+            obstacles,
+        };
+        let plan = Box::pin(planner.plan(&mut settings)).await?;
+
+        let coordinator_type = &plan.facts()?.coordinators.instance_type;
+        let prices = Box::pin(price_list::fetch(&self.account, coordinator_type)).await;
+        let record = next_record(old, settings, prices, &self.account);
+        let summary = Summary::new(name, &record, &plan, &groups, &old_pools)?;
+        Ok(Proposal {
+            plan,
+            record,
+            summary,
+        })
+    }
+
+    async fn carry_out(&self, proposal: Proposal) -> Result<Deployed, Failure> {
+        let Proposal {
+            plan, mut record, ..
+        } = proposal;
+        let connection = Box::pin(deploy(
+            &self.terraform,
+            &plan,
+            &mut record,
+            &self.account,
+            self.invocation,
+        ))
+        .await?;
+        Ok(Deployed {
+            record,
+            facts: plan.facts()?.clone(),
+            connection,
+        })
+    }
+
+    async fn wants_test(&self, phase: Phase, facts: &Facts) -> bool {
+        let is_offered = matches!(phase, Phase::Creating | Phase::Growing)
+            && test_job::is_cheap(facts)
+            && !self.args.no_test;
+        let question =
+            "Run a test job? Its worker takes a few minutes to start, and costs a few cents.";
+        self.args.test || (is_offered && self.invocation.console.offer(question).await)
+    }
+
+    /// Runs the test job. If it meets an obstacle that no dry run has shown, offers to change the pools and to run it again.
+    async fn test(&self, grid: &mut Deployed, phase: Phase) -> Result<TestJob, Failure> {
+        let console = self.invocation.console;
+        let job = self.run_test_job(grid).await?;
+        let obstacles = Obstacles::of_refusals(&job.refusals, &grid.facts, phase);
+        if job.problem.is_none() || obstacles.is_empty() {
+            return Ok(job);
+        }
+
+        let settings = grid.record.settings.clone();
+        let proposal = match Box::pin(self.propose(Some(&grid.record), settings, obstacles)).await {
+            Ok(proposal) if proposal.record.settings != grid.record.settings => proposal,
+            Ok(_) => return Ok(job),
+            Err(failure) => {
+                console.warn(&format!("other pools wouldn't work either: {failure}"));
+                return Ok(job);
+            }
+        };
+        console.explain(&proposal.summary.lines());
+        if !console
+            .offer("Change the pools, and run the test job again?")
+            .await
+        {
+            return Ok(job);
+        }
+
+        *grid = Box::pin(self.carry_out(proposal)).await?;
+        self.run_test_job(grid).await
+    }
+
+    async fn run_test_job(&self, grid: &Deployed) -> Result<TestJob, Failure> {
+        let client = grid.connection.grid().await?;
+        let step = self.invocation.console.step("Running a test job");
+        Ok(TestJob::run(client, &grid.facts, &step, self.invocation.timeout).await)
+    }
 }
 
 /// Checks the options, the tools and the account, in that order, and returns the settings to plan with.
@@ -116,6 +242,8 @@ async fn prepare(
             .or(old.map(|old| old.settings.size))
             .unwrap_or_default(),
         &allow,
+        old,
+        *console,
     )
     .await?;
     let programs = args.programs(old, *console).await?;
@@ -129,6 +257,7 @@ async fn prepare(
         account.id, account.caller
     ));
     if old.is_none() {
+        dry_runs::check_region(&account).await?;
         checks::name_is_free(&account, &Groups::new(&account, &args.name), invocation).await?;
         certificates::create_ca(state)?;
     }
@@ -363,29 +492,4 @@ async fn deploy(
     wait::until_ready(&connection, &groups, &outputs, &step, began, *timeout).await?;
     change::write_context(state, &connection)?;
     Ok(connection)
-}
-
-/// Runs the test job if the user wants it. Without `--test`, the exit code is only about the coordinators.
-async fn test(
-    args: &Args,
-    is_offered: bool,
-    connection: &Connection,
-    invocation: &Invocation,
-) -> Result<Option<TestJob>, Failure> {
-    let console = invocation.console;
-    let question =
-        "Run a test job? Its worker takes a few minutes to start, and costs a few cents.";
-    let is_wanted = args.test || (is_offered && !args.no_test && console.offer(question).await);
-    if !is_wanted {
-        return Ok(None);
-    }
-    let job = TestJob::run(
-        connection.grid().await?,
-        &console.step("Running a test job"),
-        invocation.timeout,
-    )
-    .await;
-    job.failure(&args.name)
-        .filter(|_| args.test)
-        .map_or(Ok(Some(job)), Err)
 }

@@ -1,6 +1,7 @@
 //! `millgrid aws` with stand-ins for Terraform and AWS. `tests/emulated-aws/` runs it with the real Terraform.
 
 mod new_account;
+mod refused_launches;
 mod tunnel;
 
 use std::{
@@ -21,10 +22,12 @@ PATH=/usr/bin:/bin
 case $1 in
 version) echo '{"terraform_version":"1.9.0"}' ;;
 show) grep -qs '"small"' terraform.tfvars.json && set -- 1 0 || set -- 3 1
+    grep -qs '"plain_groups": *true' terraform.tfvars.json && plain=true || plain=false
+    grep -qs '"spot": *true' terraform.tfvars.json && [ $plain = false ] && spot=true || spot=false
     echo '{"resource_changes":[{"address":"a","type":"aws_vpc","change":{"actions":["create"]}}],
     "planned_values":{"outputs":{"facts":{"value":{"account":"111111111111","zones":["b","a"],"nat_gateways":'$2',
-    "load_balancers":'$2',"coordinators":{"instance_type":"t3.medium","count":'$1',"vcpus":2,"disk_gib":66},
-    "pools":{"cpu":{"instance_types":["m6i.large"],"vcpus":2,"spot":true,"min_size":0,"max_size":1}}}}}}}' ;;
+    "plain_groups":'$plain',"load_balancers":'$2',"coordinators":{"instance_type":"t3.medium","count":'$1',"vcpus":2,"disk_gib":66},
+    "pools":{"cpu":{"instance_types":["m6i.large"],"vcpus":2,"spot":'$spot',"min_size":0,"max_size":1}}}}}}}' ;;
 apply) echo '{"resources":[{"mode":"managed","type":"aws_nat_gateway","name":"a","instances":[{}]},
     {"mode":"managed","type":"aws_s3_bucket","name":"a","instances":[{}]}]}' > terraform.tfstate
     error=$(cat ~/error) || exit 0

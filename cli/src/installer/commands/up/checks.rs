@@ -132,12 +132,17 @@ pub async fn global_name_is_free(
 }
 
 /// Fails unless this machine will be able to connect.
-pub async fn access(size: Size, allow: &[String]) -> Result<(), Failure> {
+pub async fn access(
+    size: Size,
+    allow: &[String],
+    old: Option<&GridRecord>,
+    console: Console,
+) -> Result<(), Failure> {
     match (size, allow) {
-        (Size::Small, []) => Plugin::find().await.map(drop),
+        (Size::Small, []) => plugin(old, console).await,
         (Size::Small, _) => Err(Failure::usage("allow", "a small grid has no load balancer")
             .hint("pass `--allow none` to connect through the tunnel, or `--size standard`")),
-        (Size::Standard, []) => Plugin::find().await.map(drop).map_err(|failure| {
+        (Size::Standard, []) => plugin(old, console).await.map_err(|failure| {
             let hint = format!(
                 "{}; or pass `--allow YOUR_IP` to connect without a tunnel",
                 failure.hint_text()
@@ -145,6 +150,18 @@ pub async fn access(size: Size, allow: &[String]) -> Result<(), Failure> {
             failure.hint(hint)
         }),
         (Size::Standard, _) => Ok(()),
+    }
+}
+
+/// Fails unless the Session Manager plugin is installed and recent. A running grid stays changeable with an older one.
+async fn plugin(old: Option<&GridRecord>, console: Console) -> Result<(), Failure> {
+    let is_live = old.is_some_and(|old| old.phase.is_live());
+    match Plugin::find().await?.check_version() {
+        Err(outdated) if is_live => {
+            console.warn(&format!("{outdated}; {}", outdated.hint_text()));
+            Ok(())
+        }
+        checked => checked,
     }
 }
 
@@ -255,6 +272,11 @@ pub fn options_took_effect(
         ("with", args.addons(old) != facts.addons.with),
         ("size", args.size.is_some_and(|size| size != facts.size())),
         (
+            "plain-groups",
+            args.plain_groups()
+                .is_some_and(|is_plain| is_plain != facts.plain_groups),
+        ),
+        (
             "coordinator-type",
             args.coordinator_type
                 .as_ref()
@@ -282,7 +304,7 @@ pub fn options_took_effect(
         let missing: Vec<&str> = types
             .filter(|name| !pool.instance_types.iter().any(|kept| kept == name))
             .collect();
-        if !missing.is_empty() && given["if_offered"] != true {
+        if !missing.is_empty() && given["if_offered"] != true && !facts.plain_groups {
             console.warn(&format!(
                 "the pool `{name}` won't use {}, which its zones don't offer",
                 missing.join(", ")

@@ -32,8 +32,8 @@ const SHORTEST_USUAL_PREFIX: u8 = 8;
 /// Arguments of up.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
-  millgrid aws up lab --region eu-central-1
-  millgrid aws up lab --size small                # one coordinator; fits a new account
+  millgrid aws up lab                             # in the region of your AWS profile
+  millgrid aws up lab --size small                # one coordinator; fits a quota of 5 vCPUs
   millgrid aws up lab --architecture arm64        # Graviton machines
   millgrid aws up lab --plan                      # only check the account and show the cost
   millgrid aws up lab --allow 203.0.113.0/24      # connect directly from your office
@@ -73,6 +73,12 @@ pub struct Args {
     /// Don't fetch the workers' prices
     #[arg(long)]
     no_auto_prices: bool,
+    /// Do without EC2 Fleet, as `up` does by itself where AWS refuses that; each pool is then On-Demand, with one type
+    #[arg(long, conflicts_with = "no_plain_groups")]
+    plain_groups: bool,
+    /// Use EC2 Fleet, even if the account seems to refuse it
+    #[arg(long)]
+    no_plain_groups: bool,
     /// Send alarms to this address, including one about a grid that sits idle; repeat it for up to 10; `none` removes all
     #[arg(long, value_name = "ADDRESS", value_parser = syntax::email)]
     email: Vec<String>,
@@ -140,6 +146,11 @@ impl Args {
             )),
             None => Ok(()),
         }
+    }
+
+    /// Whether the user wants plain groups; `None` leaves that to the account.
+    pub fn plain_groups(&self) -> Option<bool> {
+        (self.plain_groups || self.no_plain_groups).then_some(self.plain_groups)
     }
 
     /// The optional services that the grid is to have.
@@ -249,6 +260,7 @@ impl Args {
         account: &Account,
     ) -> Result<(), Failure> {
         settings.size = self.size.unwrap_or(settings.size);
+        settings.plain_groups = self.plain_groups().unwrap_or(settings.plain_groups);
         settings.had_accelerator |= settings.with.contains(&Addon::Accelerator);
         if settings.with.contains(&Addon::StepFunctions)
             && matches!(settings.software, Software::Image(_))
@@ -351,7 +363,7 @@ async fn default_pools(
         // Each market has its own quota, and many accounts have raised only the On-Demand one.
         for spot in [true, false]
             .into_iter()
-            .filter(|spot| options.spot || !spot)
+            .filter(|spot| !spot || (options.spot && !settings.plain_groups))
         {
             if quotas::allows(account, shape.instance_types[0], spot, shape.cpus).await {
                 market = Some(spot);

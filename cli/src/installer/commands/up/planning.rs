@@ -1,4 +1,7 @@
-//! Plans a grid that the account can run, which is a small one if the quotas allow no other.
+//! Plans a grid that the account can run: one without EC2 Fleet or Spot where AWS refuses these, and a small one if the quotas
+//! allow no other.
+
+mod detours;
 
 use std::collections::BTreeMap;
 
@@ -10,6 +13,7 @@ use crate::{
         commands::{change, invocation::Invocation},
         facts::Facts,
         groups::Group,
+        obstacles::Obstacles,
         quotas::{self, QuotaDemand, QuotaReport},
         restrictions,
         settings::{Settings, Size},
@@ -32,15 +36,17 @@ pub struct Planner<'a> {
     pub old: Option<&'a GridRecord>,
     /// The grid's present groups.
     pub groups: &'a BTreeMap<String, Group>,
+    /// The obstacles that a test job has just met.
+    pub obstacles: Obstacles,
 }
 
 impl Planner<'_> {
     /// Plans and checks the grid. `settings` then has the plan's choices, including its size.
     pub async fn plan(&self, settings: &mut Settings) -> Result<Plan, Failure> {
         let console = self.invocation.console;
-        let plan = self.run_terraform(settings).await?;
-        let facts = plan.facts()?;
         console.say("Checking the account and its quotas");
+        let plan = Box::pin(self.plan_around_obstacles(settings)).await?;
+        let facts = plan.facts()?;
         let is_strict = self.is_strict(settings);
         if is_strict {
             restrictions::check_account_plan(self.account, facts, console).await?;
@@ -117,6 +123,7 @@ impl Planner<'_> {
              }| {
                 !phase.is_live()
                     || old.pools != new.pools
+                    || old.plain_groups != new.plain_groups
                     || old.size != new.size
                     || old.coordinator_type != new.coordinator_type
             },

@@ -15,7 +15,7 @@ impl Laptop {
         ))
     }
 
-    fn answer(&self, request: &'static str, answer: impl ToString) {
+    pub(super) fn answer(&self, request: &'static str, answer: impl ToString) {
         self.account
             .lock()
             .unwrap()
@@ -23,7 +23,7 @@ impl Laptop {
             .push((request, answer.to_string()));
     }
 
-    fn last_request(&self, text: &str) -> Option<String> {
+    pub(super) fn last_request(&self, text: &str) -> Option<String> {
         self.account
             .lock()
             .unwrap()
@@ -139,8 +139,8 @@ fn a_new_grid_gets_the_spot_role_and_keeps_its_zones_pools_and_options() {
         json!([true, {}, ["ann@example.com"], { "default": 64 }])
     );
     assert_eq!(
-        ["cpu2", "mem96", "gpu"].map(|name| &expected["pools"][name]["max_size"]),
-        [32, 1, 16]
+        ["cpu", "cpu2", "mem96", "gpu"].map(|name| &expected["pools"][name]["max_size"]),
+        [16, 32, 1, 16]
     );
 
     laptop.account.lock().unwrap().quota = None;
