@@ -25,6 +25,7 @@ mod outboxes;
 mod pool_choice;
 mod pool_launches;
 mod pool_prices;
+mod pool_resizes;
 mod pools;
 mod results;
 mod revisions;
