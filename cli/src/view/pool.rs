@@ -39,6 +39,8 @@ pub struct Pool {
     prices: BTreeMap<String, f64>,
     currency: Option<String>,
     price_error: Option<String>,
+    /// Why the pool grows by its group's desired capacity.
+    fallback: Option<String>,
     shared_limit: Option<SharedLimit>,
 }
 
@@ -162,6 +164,7 @@ impl From<&v1::Pool> for Pool {
                 .map(|group| group.currency.clone())
                 .find(|currency| !currency.is_empty()),
             price_error: Some(pool.price_error.clone()).filter(|why| !why.is_empty()),
+            fallback: Some(pool.fallback.clone()).filter(|why| !why.is_empty()),
             shared_limit: pool.shared_limit.as_ref().map(|limit| SharedLimit {
                 name: limit.name.clone(),
                 max_cpus: limit.max_cpus(),
@@ -191,7 +194,7 @@ impl Pool {
         self.groups.iter().map(each).collect::<Vec<_>>().join("; ")
     }
 
-    /// The shared limits and the failures to fetch prices, for below a table.
+    /// The shared limits, the fallbacks and the failures to fetch prices, for below a table.
     pub fn footnotes(pools: &[Self]) -> Vec<String> {
         let mut notes: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for pool in pools {
@@ -216,7 +219,11 @@ impl Pool {
                 )
             },
         );
-        limit.chain(
+        let fallback = self
+            .fallback
+            .iter()
+            .map(|why| format!("falls back to setting the group's desired capacity: {why}"));
+        limit.chain(fallback).chain(
             self.price_error
                 .iter()
                 .map(|why| format!("prices can't be fetched: {why}")),

@@ -517,6 +517,7 @@ fn started(
         results.iter().partition(|done| done.result.is_ok());
     if !succeeded.is_empty() {
         needs.started(&look.name, group);
+        needs.set_fallback(&look.name, group, None);
     }
     let Some(FleetDone {
         result: Err(why),
@@ -536,8 +537,7 @@ fn started(
         return needs.retry(context, look, group, why);
     }
     if *hint == Some(FleetHint::Resize) {
-        let reason = format!("it falls back to setting the group's desired capacity: {why}");
-        return needs.decide(context, &look.name, (look.count(), look.count()), reason);
+        return needs.set_fallback(&look.name, group, Some(why.as_str()));
     }
 
     let machines: Vec<&str> = failed.iter().map(|done| &*done.order.machine).collect();

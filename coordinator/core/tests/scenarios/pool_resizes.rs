@@ -1,7 +1,7 @@
 //! A group that can't start machines by name grows by resizes, whoever leads.
 
 use proto::internal::{call_request::Request, call_response::Response};
-use proto::v1::{GetPoolRequest, JobSpec, JobState, PoolSettings};
+use proto::v1::{GetPoolRequest, JobSpec, JobState, Pool, PoolSettings};
 
 use crate::{
     cloud::{Cloud, pool},
@@ -36,8 +36,8 @@ fn named_machines(cloud: &Cloud) -> Vec<String> {
     named.map(|machine| machine.name).collect()
 }
 
-/// The pool's decisions, one on a line.
-fn decisions(cloud: &mut Cloud) -> String {
+/// The pool as `pool show` gets it.
+fn shown(cloud: &mut Cloud) -> Pool {
     let name = "cpu".to_owned();
     cloud
         .harness
@@ -45,8 +45,13 @@ fn decisions(cloud: &mut Cloud) -> String {
     let Some((_, Response::Pool(pool))) = cloud.harness.answers.pop() else {
         panic!("no answer")
     };
+    pool
+}
 
-    let reasons: Vec<String> = pool.decisions.into_iter().map(|one| one.reason).collect();
+/// The pool's decisions, one on a line.
+fn decisions(cloud: &mut Cloud) -> String {
+    let decisions = shown(cloud).decisions.into_iter();
+    let reasons: Vec<String> = decisions.map(|one| one.reason).collect();
     reasons.join("\n")
 }
 
@@ -60,11 +65,12 @@ fn a_pool_grows_by_a_resize_says_so_and_returns_to_zero() {
         named_machines(&cloud),
         ["cpu-1", "cpu-2", "cpu-3", "cpu-4", "cpu-5"]
     );
-    assert!(decisions(&mut cloud).contains("desired capacity: ec2:CreateFleet is denied"));
+    assert_eq!(shown(&mut cloud).fallback, "ec2:CreateFleet is denied");
 
     cloud.until(has_succeeded);
     cloud.until(is_empty);
     assert_eq!(cloud.instances.len(), 5);
+    assert_eq!(shown(&mut cloud).fallback, "ec2:CreateFleet is denied");
 }
 
 #[test]
@@ -124,4 +130,5 @@ fn a_pool_starts_machines_by_name_again_once_that_works() {
     cloud.capacity.insert("a".to_owned(), 1);
     cloud.until(has_succeeded);
     assert_eq!(cloud.starts.len(), 2);
+    assert_eq!(shown(&mut cloud).fallback, "");
 }
