@@ -48,6 +48,11 @@ impl Console {
             .for_each(|line| terminal::note(self.quiet && self.yes, line));
     }
 
+    /// Prints a change that the user hasn't asked for, and pays for. No option hides it.
+    pub fn announce(self, lines: &[String]) {
+        lines.iter().for_each(|line| terminal::note(false, line));
+    }
+
     /// Begins a long step.
     pub fn step(self, text: &str) -> ProgressStep {
         self.say(text);

@@ -153,6 +153,17 @@ impl Args {
         (self.plain_groups || self.no_plain_groups).then_some(self.plain_groups)
     }
 
+    /// The names of the user's own pools that have the option `spot`.
+    pub fn spot_pools(&self) -> Vec<&str> {
+        let is_spot =
+            |choice: &&PoolChoice| matches!(choice, PoolChoice::Named(_, pool) if pool.spot);
+        self.pool
+            .iter()
+            .filter(is_spot)
+            .map(PoolChoice::name)
+            .collect()
+    }
+
     /// The optional services that the grid is to have.
     pub fn addons(&self, old: Option<&GridRecord>) -> BTreeSet<Addon> {
         let known = old.into_iter().flat_map(|old| &old.settings.with);

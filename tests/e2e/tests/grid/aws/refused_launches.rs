@@ -33,11 +33,12 @@ fn a_policy_against_fleet_gets_plain_groups_unless_the_user_objects() {
     laptop.answer("Action=CreateFleet", denied_by_policy("CreateFleet"));
 
     let plan = laptop
-        .up(PLAN)
+        .up(&format!("{PLAN} {SPOT_POOL} --yes --quiet"))
         .ok()
         .complains(&[
             "a service control policy denies ec2:CreateFleet",
             "three times as much",
+            "although you asked for `spot`: cpu",
         ])
         .json();
     assert_eq!(plan["plain_groups"], true);
@@ -95,7 +96,7 @@ fn pools_become_on_demand_where_spot_is_denied_or_has_no_quota() {
         laptop.answer(request, answer);
 
         let plan = laptop
-            .up(&format!("{PLAN} {SPOT_POOL}"))
+            .up(&format!("{PLAN} {SPOT_POOL} --yes --quiet"))
             .ok()
             .complains(&[cause, "these pools On-Demand: cpu"])
             .json();

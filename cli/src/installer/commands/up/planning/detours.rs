@@ -36,6 +36,8 @@ impl Planner<'_> {
         }
 
         let plan = self.run_terraform(settings).await?;
+        self.announce_ignored_spot(plan.facts()?);
+
         let without_spot = self.pools_without_spot(plan.facts()?, &obstacles).await;
         if without_spot.is_empty() {
             return Ok(plan);
@@ -95,13 +97,27 @@ impl Planner<'_> {
         }
 
         settings.plain_groups = true;
-        console.explain(&[
+        console.announce(&[
             format!("The account can't use EC2 Fleet: {reason}"),
             "This plan has plain groups instead. Each pool on EC2 is On-Demand, and has only one instance type.".to_owned(),
             ON_DEMAND_EFFECT.to_owned(),
             "Machines start a little later, and a pool for multi-node jobs stays in one zone.".to_owned(),
             "Once AWS allows EC2 Fleet, `--no-plain-groups` undoes this.".to_owned(),
         ]);
+    }
+
+    /// Names the pools that have `spot` on the command line, and plain groups in the plan.
+    fn announce_ignored_spot(&self, facts: &Facts) {
+        let mut names = self.args.spot_pools();
+        names.retain(|name| facts.pools.get(*name).is_some_and(|pool| !pool.spot));
+        if names.is_empty() || !facts.plain_groups {
+            return;
+        }
+
+        self.invocation.console.announce(&[format!(
+            "Plain groups have no Spot, so these pools are On-Demand although you asked for `spot`: {}.",
+            names.join(", ")
+        )]);
     }
 
     /// The Spot pools that couldn't launch a machine, each with the reason.
@@ -141,7 +157,7 @@ impl Planner<'_> {
         }
 
         for (reason, names) in &switched {
-            console.explain(&[
+            console.announce(&[
                 format!("The account can't use Spot: {reason}"),
                 format!("This plan makes these pools On-Demand: {}.", names.join(", ")),
                 ON_DEMAND_EFFECT.to_owned(),
