@@ -27,6 +27,7 @@ mod panics;
 mod pool_choice;
 mod pool_launches;
 mod pool_prices;
+mod pool_resizes;
 mod pools;
 mod results;
 mod retries;
