@@ -82,6 +82,8 @@ struct PoolRecord {
     retried: BTreeMap<String, String>,
     /// By group: the reason why its instances fail after their start.
     failing: BTreeMap<String, String>,
+    /// By group: the reason why it can't start machines by name, until it can again.
+    fallbacks: BTreeMap<String, String>,
     /// A machine has failed to join since the pool last had a worker.
     never_joined: bool,
 }
@@ -645,6 +647,15 @@ impl Needs {
         }
     }
 
+    /// Notes why a group grows by resizes, or that it starts machines by name.
+    pub(super) fn set_fallback(&mut self, pool: &str, group: &str, why: Option<&str>) {
+        let fallbacks = &mut self.by_name.entry(pool.to_owned()).or_default().fallbacks;
+        match why {
+            Some(why) => fallbacks.insert(group.to_owned(), why.to_owned()),
+            None => fallbacks.remove(group),
+        };
+    }
+
     /// Notes that a group's starts are repeated without a back-off.
     pub(super) fn retry(
         &mut self,
@@ -808,7 +819,10 @@ impl Needs {
         let useful = known.useful.values().max().copied().unwrap_or_default();
         let useful = useful + self.gangs.held.get(&pool.name).unwrap_or(&0);
         let price_error = self.prices.error(&pool.name).unwrap_or_default().to_owned();
+        let mut groups = pool.groups.iter();
+        let fallback = groups.find_map(|group| known.fallbacks.get(&group.name));
         v1::Pool {
+            fallback: fallback.cloned().unwrap_or_default(),
             price_error,
             needed: known.taken + useful,
             decisions: known.decisions.iter().cloned().collect(),

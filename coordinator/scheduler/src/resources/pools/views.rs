@@ -282,6 +282,7 @@ impl State {
             shared_limit: pool.shared_limit.clone(),
             shared_cpu_milli: self.pool_capacity().used_cpu_milli(pool),
             price_error: String::new(),
+            fallback: String::new(),
         })
     }
 
