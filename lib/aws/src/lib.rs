@@ -7,7 +7,6 @@ pub mod buckets;
 pub mod caller;
 pub mod denial;
 pub mod direct;
-pub mod ec2;
 pub mod objects;
 pub mod price_list;
 
