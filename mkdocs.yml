@@ -110,6 +110,7 @@ nav:
       - migrate/hyperqueue.md
   - Deploy:
       - deploy/aws.md
+      - deploy/aws-check.md
       - deploy/aws-options.md
       - deploy/aws-terraform.md
       - deploy/ec2-machines.md

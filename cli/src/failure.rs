@@ -206,6 +206,14 @@ impl Failure {
         self
     }
 
+    /// The lines of [`Self::excerpt`]; empty if there are none.
+    pub fn excerpt_lines(&self) -> &[String] {
+        match self {
+            Self::Local(local) => &local.excerpt,
+            Self::Grid(_) | Self::Interrupted { .. } | Self::BrokenPipe => &[],
+        }
+    }
+
     /// Names the option at fault, without its dashes.
     pub fn of_option(mut self, option: &str) -> Self {
         if let Self::Local(local) = &mut self {

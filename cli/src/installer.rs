@@ -4,6 +4,7 @@ mod account;
 mod addons;
 mod architecture;
 mod certificates;
+mod check;
 mod commands;
 mod connection;
 mod console;

@@ -19,6 +19,7 @@ const BILLING_TIMEOUT: Duration = Duration::from_secs(15);
 pub const GLOBAL_REGION: &str = "us-east-1";
 
 /// The caller's account.
+#[derive(Clone)]
 pub struct Account {
     /// Its twelve digits.
     pub id: String,

@@ -1,6 +1,7 @@
 //! `millgrid aws`
 
 mod change;
+mod check;
 mod down;
 mod export;
 mod invocation;
@@ -41,6 +42,7 @@ use crate::{
   millgrid aws up lab                             # create a grid, and use it from now on
   millgrid aws ls                                 # your grids and their monthly cost
   millgrid aws status lab
+  millgrid aws check --new                        # test Millgrid in your account, on a temporary grid
   millgrid aws upgrade lab                        # roll out the release that you have installed
   millgrid aws down lab")]
 pub enum Verb {
@@ -62,6 +64,10 @@ pub enum Verb {
         #[arg(value_parser = syntax::name)]
         name: String,
     },
+    /// Test a grid against AWS with real machines and jobs, and write a report that you can share
+    ///
+    /// Shows what that costs, and asks. Exits with 1 if a check fails; a warning doesn't count.
+    Check(check::Args),
     /// Roll out a release: replace the coordinators one at a time, then the workers
     ///
     /// A standard grid keeps accepting jobs, and workers finish their tasks before they are replaced. A small grid is down
@@ -82,7 +88,7 @@ pub enum Verb {
     },
 }
 
-/// Runs a verb. None reads the user's contexts: the grid's name says which grid is meant.
+/// Runs a verb. The grid's name says which grid is meant; only `check` reads the user's contexts, for a grid made elsewhere.
 pub async fn run(verb: Verb, globals: &Globals) -> Result<u8, Failure> {
     // Terraform inherits this, so that its state and plans are private too.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
@@ -125,6 +131,10 @@ pub async fn run(verb: Verb, globals: &Globals) -> Result<u8, Failure> {
             .await
         }
         Verb::Status { name } => return Box::pin(status::run(&invocation(&name, false)?)).await,
+        Verb::Check(args) => {
+            let invocation = invocation(&args.grid_name(), args.yes)?;
+            return Box::pin(check::run(&args, globals, &invocation)).await;
+        }
         Verb::Tunnel {
             endpoint,
             serve: true,

@@ -1,4 +1,4 @@
-//! The first admin's connection to the grid, whichever context is selected.
+//! A connection to the grid: as a rule the first admin's, whichever context is selected.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use tokio::{sync::OnceCell, time::Instant};
 
 use super::{
     certificates,
+    settings::Size,
     state::{self, GridRecord, Phase, StateDirectory},
     terraform::Outputs,
 };
@@ -26,11 +27,13 @@ const MAX_LAG_ENTRIES: u64 = 1_000;
 
 /// A connection, which is made when it is first needed.
 pub struct Connection {
-    /// The endpoint for contexts: the accelerator, the public load balancer, or else the tunnel.
+    /// The endpoint for contexts: the accelerator, the public load balancer, or else the tunnel. One that comes from a context
+    /// may be a list with commas.
     pub endpoint: String,
     /// The names of the coordinators that the grid should have.
     pub coordinators: &'static [&'static str],
     files: client::CertificateFiles,
+    urls: OnceCell<Vec<String>>,
     grid: OnceCell<client::Grid>,
 }
 
@@ -59,13 +62,30 @@ impl Connection {
         let endpoint = accelerator
             .or_else(|| outputs.public_endpoint.clone())
             .unwrap_or_else(|| tunnel(state, record).to_string());
-        let coordinators = record.settings.size.coordinators();
-        Ok(Self {
+        let files = certificates::admin_files(state);
+        Ok(Self::at(endpoint, record.settings.size, files))
+    }
+
+    /// A connection with any identity, to a grid of this size.
+    pub fn at(endpoint: String, size: Size, files: client::CertificateFiles) -> Self {
+        Self {
             endpoint,
-            coordinators,
-            files: certificates::admin_files(state),
+            coordinators: size.coordinators(),
+            files,
+            urls: OnceCell::new(),
             grid: OnceCell::new(),
-        })
+        }
+    }
+
+    /// A connection to the same grid through another endpoint.
+    pub fn through(&self, endpoint: String) -> Self {
+        Self {
+            endpoint,
+            coordinators: self.coordinators,
+            files: self.files.clone(),
+            urls: OnceCell::new(),
+            grid: OnceCell::new(),
+        }
     }
 
     /// As [`Self::new`], but through the tunnel if the public load balancer doesn't answer, as when the user's address is
@@ -91,13 +111,27 @@ impl Connection {
         }
     }
 
+    /// The files of the caller's identity.
+    pub fn files(&self) -> &client::CertificateFiles {
+        &self.files
+    }
+
+    /// The URLs to dial. Fails while no tunnel can be opened.
+    pub async fn urls(&self) -> Result<&[String], Failure> {
+        let resolve = || async {
+            let endpoints: Vec<String> = self.endpoint.split(',').map(str::to_owned).collect();
+            let resolved =
+                tokio::task::spawn_blocking(move || Tunnels::default().resolve(&endpoints));
+            resolved.await.expect("opening a tunnel doesn't panic")
+        };
+        let urls = self.urls.get_or_try_init(resolve).await?;
+        Ok(urls.as_slice())
+    }
+
     /// The grid's client. Fails while no tunnel can be opened.
     pub async fn grid(&self) -> Result<&client::Grid, Failure> {
         let connect = || async {
-            let endpoints = [self.endpoint.clone()];
-            let resolved =
-                tokio::task::spawn_blocking(move || Tunnels::default().resolve(&endpoints));
-            let endpoints = resolved.await.expect("opening a tunnel doesn't panic")?;
+            let endpoints = self.urls().await?.to_vec();
             let client::CertificateFiles { ca, cert, key } = &self.files;
             let settings = client::Settings::new(
                 endpoints,

@@ -281,6 +281,16 @@ pub async fn allows(account: &Account, instance_type: &str, spot: bool, vcpus: u
         .is_ok_and(|quota| quota.value() >= Some(f64::from(vcpus)))
 }
 
+/// The vCPUs that the account uses of its quota for standard On-Demand instances.
+pub async fn standard_vcpus_in_use(account: &Account) -> Result<u32, Failure> {
+    let need = QuotaDemand::of_type("t3.medium", false).expect("the family `t` has a quota");
+    let quota = read_quota(account, &need).await?;
+    match quota.usage_metric() {
+        Some(metric) => read_usage(account, metric).await,
+        None => Err(Failure::not_found("the quota has no usage metric")),
+    }
+}
+
 /// The Spot pools whose quota is too low for a single machine, while that of On-Demand isn't. Each has the reason. The default
 /// pools of one quota stay together, so they are here only if none of them fits.
 pub async fn pools_without_spot(account: &Account, facts: &Facts) -> BTreeMap<String, String> {

@@ -117,6 +117,16 @@ impl Restriction {
     }
 }
 
+/// Whether the account is known to be on the Free plan.
+pub async fn has_free_plan(account: &Account) -> bool {
+    let Some(config) = account.billing_config() else {
+        return false;
+    };
+    let call = aws_sdk_freetier::Client::new(&config).get_account_plan_state();
+    let answer = call.send().await;
+    answer.is_ok_and(|state| *state.account_plan_type() == AccountPlanType::Free)
+}
+
 /// Fails if the account is on the Free plan and the grid has an instance type that the plan forbids.
 pub async fn check_account_plan(
     account: &Account,

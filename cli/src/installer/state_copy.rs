@@ -147,7 +147,7 @@ impl StateCopy {
 }
 
 /// The name that `terraform/modules/storage` gives a grid's bucket.
-fn bucket(account: &Account, name: &str, region: &str) -> String {
+pub fn bucket(account: &Account, name: &str, region: &str) -> String {
     format!("{name}-millgrid-{}-{region}", account.id)
 }
 

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The test is offered only if a machine with at most this many vCPUs, and no GPU, can run it.
-const CHEAP_VCPUS: u32 = 16;
+pub const CHEAP_VCPUS: u32 = 16;
 /// If `up` is interrupted, the grid ends the job after this time, so that it starts no machine days later.
 const QUEUE_TIME_LIMIT: Duration = Duration::from_secs(3600);
 
@@ -168,7 +168,7 @@ async fn wait(
 }
 
 /// The refusals for which pools have given up machines since the job was submitted. An earlier one may have been cured.
-fn lasting_refusals(pools: &[Pool], job: &Job) -> Refusals {
+pub fn lasting_refusals(pools: &[Pool], job: &Job) -> Refusals {
     let nanos = |time: Option<prost_types::Timestamp>| {
         time.map(|time| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanos))
     };
@@ -213,7 +213,7 @@ impl PoolKind {
 }
 
 /// The grid's explanation in one line.
-async fn explain(grid: &client::Grid, job_id: u64) -> String {
+pub async fn explain(grid: &client::Grid, job_id: u64) -> String {
     let explanation = match grid
         .jobs()
         .explain(ExplainJobRequest {

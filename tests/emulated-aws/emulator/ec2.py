@@ -1,7 +1,8 @@
-"""What moto's EC2 lacks: regional types, Spot prices, dry runs, the default EBS key, placement groups, and volumes."""
+"""What moto's EC2 lacks: regional types, Spot prices, dry runs, consoles, EBS keys, placement groups, and volumes."""
 
 from __future__ import annotations
 
+import base64
 import secrets
 from typing import TYPE_CHECKING
 
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
 
 #: What EBS asks of KMS on behalf of the creator of a volume.
 KEY_OPERATIONS = {"CreateGrant", "Decrypt", "GenerateDataKeyWithoutPlaintext"}
+CONSOLE_BYTES = 64_000
 DRY_RUN = ("DryRunOperation", "Request would have succeeded, but DryRun flag is set.", 412)
 
 
@@ -50,6 +52,12 @@ class Ec2:
         self._cloud.restrictions.admit_instance_request(is_spot)
         if call.params.get("DryRun"):
             raise ApiError(*DRY_RUN)
+
+    def GetConsoleOutput(self, call: Call) -> Values:
+        """The end of a machine's log, for as long as its instance exists."""
+        instance = self._cloud.instances.get(call.params["InstanceId"])
+        log = instance.machine.log.read_bytes() if instance and instance.machine else b""
+        return {"InstanceId": call.params["InstanceId"], "Output": base64.b64encode(log[-CONSOLE_BYTES:]).decode()}
 
     def DescribeSpotPriceHistory(self, call: Call) -> Values:
         return prices.spot_history(call)

@@ -108,6 +108,8 @@ class Machine:
     def __init__(self, hardware: Hardware, name: str, address: str, image: str) -> None:
         self._hardware, self._name, self._link = hardware, name, "v" + name[-12:]
         self._folder, cgroup, log = hardware.memory / name, hardware.cgroup / name, hardware.logs / f"{name}.log"
+        #: What it has printed since its boot.
+        self.log = log
         for folder in [self._folder / "block", self._folder / "dev", cgroup]:
             folder.mkdir(parents=True)
         # The hardware address goes with the IP address, as that of a network interface of EC2 does.

@@ -83,7 +83,24 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
         }
         _ => None,
     };
-    delete(args, invocation).await
+
+    let lines = delete(args, invocation).await?;
+    let report = DownReport {
+        name: &args.name,
+        data_kept: args.keep_data,
+    };
+    invocation.output.one(&report, &args.name, || lines)
+}
+
+/// Deletes the grid of `aws check --new` with its data, and prints no result.
+pub async fn delete_temporary(invocation: &Invocation) -> Result<(), Failure> {
+    let args = Args {
+        name: invocation.state.name.clone(),
+        region: None,
+        keep_data: false,
+        yes: true,
+    };
+    delete(&args, invocation).await.map(drop)
 }
 
 /// A state directory that came from the bucket. It would go stale, so it stays only once a deletion has begun.
@@ -116,13 +133,9 @@ impl Drop for RestoredCopy<'_> {
     }
 }
 
-async fn delete(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
-    let Invocation {
-        state,
-        console,
-        output,
-        ..
-    } = invocation;
+/// Returns the lines that tell the user what is left.
+async fn delete(args: &Args, invocation: &Invocation) -> Result<Vec<String>, Failure> {
+    let Invocation { state, console, .. } = invocation;
     let name = args.name.as_str();
     let mut record = state.require()?;
     change::refuse_older_program(&record)?;
@@ -233,14 +246,7 @@ async fn delete(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
             ));
         }
     }
-    output.one(
-        &DownReport {
-            name,
-            data_kept: args.keep_data,
-        },
-        name,
-        || lines,
-    )
+    Ok(lines)
 }
 
 async fn remove_resources(

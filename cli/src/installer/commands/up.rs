@@ -108,6 +108,9 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     if let Some(failure) = test_failure.filter(|_| args.test) {
         return Err(failure);
     }
+    if args.is_temporary {
+        return Ok(());
+    }
 
     let report = UpReport::new(state, &grid.record, &grid.connection, test_job).await?;
     output.one(&report, &args.name, || report.lines())
@@ -157,6 +160,7 @@ impl Up<'_> {
             plan, mut record, ..
         } = proposal;
         let connection = Box::pin(deploy(
+            self.args,
             &self.terraform,
             &plan,
             &mut record,
@@ -428,8 +432,9 @@ async fn confirm(
     }
 }
 
-/// Applies the plan, waits for the coordinators, and selects the grid's context.
+/// Applies the plan, waits for the coordinators, and selects the context of a grid that is to stay.
 async fn deploy(
+    args: &Args,
     terraform: &Terraform,
     plan: &Plan,
     record: &mut GridRecord,
@@ -475,7 +480,9 @@ async fn deploy(
     }
     wait::reporting_launches(&groups, &step, Box::pin(wait)).await?;
     function::update_roles(connection.grid().await?, &state.name, record).await?;
-    with_contexts(|file| contexts::set_current(file, &state.name))?;
+    if !args.is_temporary {
+        with_contexts(|file| contexts::set_current(file, &state.name))?;
+    }
     state.enter(
         record,
         if phase == Phase::Upgrading {

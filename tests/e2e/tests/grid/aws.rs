@@ -1,5 +1,6 @@
 //! `millgrid aws` with stand-ins for Terraform and AWS. `tests/emulated-aws/` runs it with the real Terraform.
 
+mod check;
 mod new_account;
 mod refused_launches;
 mod tunnel;
@@ -133,7 +134,9 @@ impl Account {
                 json!({ "__type": "AccessDeniedException", "message": "no" }).to_string(),
             );
         };
-        (200, answer)
+        // EC2's SDK reads an error only from a response with an error's status.
+        let is_error = answer.contains("<Errors>");
+        (if is_error { 400 } else { 200 }, answer)
     }
 }
 

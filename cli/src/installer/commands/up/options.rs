@@ -18,7 +18,7 @@ use crate::{
         embedded,
         pools::{self, MAX_SHARED_CPUS, Pool, PoolChoice},
         programs::{self, Programs},
-        quotas,
+        quotas, restrictions,
         settings::{MAX_EMAILS, MAX_NETWORKS, Settings, Size, Software},
         state::GridRecord,
         syntax::{self, Allow},
@@ -30,7 +30,7 @@ use crate::{
 const SHORTEST_USUAL_PREFIX: u8 = 8;
 
 /// Arguments of up.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 #[command(before_help = "Examples:
   millgrid aws up lab                             # in the region of your AWS profile
   millgrid aws up lab --size small                # one coordinator; fits a quota of 5 vCPUs
@@ -112,9 +112,26 @@ pub struct Args {
     /// Answer all questions with yes
     #[arg(short, long)]
     pub yes: bool,
+    /// Whether the grid is that of `aws check --new`, which has its own pools, prints no result and never becomes current.
+    #[arg(skip)]
+    pub is_temporary: bool,
 }
 
 impl Args {
+    /// The options for the grid of `aws check --new`. Its test job lets `up` find a way around EC2 Fleet or Spot.
+    pub fn temporary(name: &str, region: &str, programs: &[PathBuf]) -> Self {
+        Self {
+            name: name.to_owned(),
+            region: Some(region.to_owned()),
+            size: Some(Size::Small),
+            programs: programs.to_vec(),
+            test: true,
+            yes: true,
+            is_temporary: true,
+            ..Self::default()
+        }
+    }
+
     /// Fails if options contradict each other.
     pub fn check(&self) -> Result<(), Failure> {
         let mut names = BTreeSet::new();
@@ -294,7 +311,9 @@ impl Args {
                 .cloned()
                 .collect();
         }
-        if !self.pool.is_empty() {
+        if self.is_temporary {
+            choose_temporary_machines(settings, account).await;
+        } else if !self.pool.is_empty() {
             settings.pools = self.pools(settings, account).await;
         } else if settings.pools.is_empty() {
             settings.pools = default_pools(&Pool::default_options(), settings, account).await;
@@ -350,6 +369,32 @@ impl Args {
         defaults.extend(named);
         defaults
     }
+}
+
+/// Gives a temporary grid a Spot pool and an On-Demand one, with machines of 2 vCPUs that its account's plan allows.
+async fn choose_temporary_machines(settings: &mut Settings, account: &Account) {
+    let smallest = DEFAULT_POOLS.iter().min_by_key(|shape| shape.cpus);
+    let smallest = smallest.expect("there are default pools");
+    let mut steady = Pool {
+        max_size: 2,
+        if_offered: true,
+        ..Pool::default().with_shape(smallest, settings.architecture)
+    };
+
+    if restrictions::has_free_plan(account).await {
+        let (coordinator_type, worker_type) = match settings.architecture {
+            Architecture::Amd64 => ("t3.small", "m7i-flex.large"),
+            Architecture::Arm64 => ("t4g.small", "t4g.small"),
+        };
+        settings.coordinator_type = Some(coordinator_type.to_owned());
+        steady.instance_types = vec![worker_type.to_owned()];
+    }
+
+    let cpu = Pool {
+        spot: true,
+        ..steady.clone()
+    };
+    settings.pools = BTreeMap::from([("cpu".to_owned(), cpu), ("steady".to_owned(), steady)]);
 }
 
 async fn default_pools(

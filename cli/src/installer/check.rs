@@ -1,0 +1,27 @@
+//! The checks of `millgrid aws check`: what a grid assumes of AWS, and no emulator can confirm. `docs/design/aws-up.md`
+//! gives the reasons.
+
+mod coordinators;
+mod ec2;
+mod evidence;
+mod findings;
+mod jobs;
+mod leftovers;
+mod machines;
+mod monitoring;
+mod pool_selection;
+mod program;
+mod redaction;
+mod report;
+mod scaling;
+mod subject;
+mod suite;
+mod tasks;
+mod verdict;
+
+pub use self::{
+    pool_selection::PoolSelection,
+    report::{Report, ensure_writable},
+    subject::{Subject, random_hex},
+    suite::{Extras, Suite, record_creation, record_deletion},
+};
