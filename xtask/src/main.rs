@@ -86,13 +86,6 @@ enum Command {
     },
     /// Fuzz the parsers of external input: requests, ranges, placeholders, the keeper's messages
     Fuzz(fuzz::Options),
-    /// Check on a deployed grid what no emulator of AWS can; asks before it starts machines, for a few cents
-    #[command(disable_help_flag = true)]
-    AwsSmoke {
-        /// --name GRID, --pool POOL, --yes, --help
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
     /// Build two wheels: the Python package, and the programs for `pip install`
     Wheel(WithTarget<package::Options>),
     /// Build a release: a tarball and a Debian package, with a bill of materials and checksums
@@ -189,7 +182,6 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             process::replace(simulate)
         }
         Command::Fuzz(options) => fuzz::run(&workspace, &interrupt, &options),
-        Command::AwsSmoke { arguments } => python::aws_smoke(&workspace, &interrupt, &arguments),
         Command::Wheel(WithTarget { options, .. }) => wheel::run(&workspace, &interrupt, &options),
         Command::Package(WithTarget { options, .. }) => {
             package::run(&workspace, &interrupt, &options)

@@ -6,7 +6,7 @@ mod uv;
 use std::{
     env,
     path::{Path, PathBuf},
-    process::{Command, ExitCode},
+    process::Command,
 };
 
 use anyhow::{Context, anyhow};
@@ -147,20 +147,6 @@ pub fn find_interpreter(name: &str, interrupt: &Interrupt) -> anyhow::Result<Pat
 
     let path = process::output(&mut probe, interrupt)?;
     Ok(PathBuf::from(path.trim_end()))
-}
-
-/// `cargo xtask aws-smoke`: `terraform/smoke.py`, with what it needs.
-pub fn aws_smoke(
-    workspace: &Workspace,
-    interrupt: &Interrupt,
-    arguments: &[String],
-) -> anyhow::Result<ExitCode> {
-    let environment = Environment::locked(workspace, "aws-smoke", interrupt)?;
-    let mut smoke = environment.command([]);
-    smoke
-        .arg(workspace.root.join("terraform/smoke.py"))
-        .args(arguments);
-    process::replace(smoke)
 }
 
 /// Finds a program on the PATH.
