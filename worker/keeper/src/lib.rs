@@ -39,7 +39,9 @@ pub use isolation::{
     alias::probe_alias,
     cgroup::delegated_service,
     own_cgroup,
-    sandbox::{Support, TEMPORARY, count_gpus, mount_points, probe, probe_overlay, seal},
+    sandbox::{
+        Support, TEMPORARY, TEMPORARY_MODE, count_gpus, mount_points, probe, probe_overlay, seal,
+    },
 };
 pub use keeper::{error::KeeperError, run};
 pub use system::{clock::boottime_ms, removal::remove_tree};

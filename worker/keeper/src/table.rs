@@ -492,7 +492,7 @@ impl ProcessTable {
         }
     }
 
-    /// Sends SIGTERM to all processes of a task, or SIGKILL to its main process and that one's group.
+    /// Sends the stop signal to all processes of a task, or SIGKILL to its main process and that one's group.
     fn signal(&self, pid: i32, signal: Signal) {
         match signal {
             Signal::Ask => {
@@ -502,7 +502,8 @@ impl ProcessTable {
                     Some(running) => running.confinement.orphans(tag),
                     None => Vec::new(),
                 };
-                process_tree::tell(pid, tag, orphans_in_sandbox, libc::SIGTERM);
+                let number = running.map_or(libc::SIGTERM, |task| task.confinement.stop_signal());
+                process_tree::tell(pid, tag, orphans_in_sandbox, number);
             }
             // Once the process has ended, the reaping thread kills its descendants.
             Signal::Kill => {

@@ -1,6 +1,6 @@
 //! The user that an image names: a user namespace in which the task's own user has that number.
 //!
-//! To the machine the task stays the user that it is. It has no capabilities in the namespace, even as user 0, whose
+//! To the machine the task stays the user that it is. User 0 has one capability in the namespace, [`OVERRIDE_MODES`], and its
 //! changes of owners and users only appear to succeed.
 #![allow(unsafe_code)]
 
@@ -22,6 +22,10 @@ use crate::{
     start::spawn::Stack,
     system::signals,
 };
+
+/// `CAP_DAC_OVERRIDE`. The kernel applies it only to files whose owner and group the namespace maps. Those are the task's
+/// own, whose modes it could change anyway.
+const OVERRIDE_MODES: c_long = 1;
 
 /// A user namespace with one user and one group.
 pub(crate) struct Alias {
@@ -51,11 +55,12 @@ impl Alias {
     }
 
     /// Moves a new process into the namespace, with system calls alone; false: the error number says why not. The
-    /// capabilities that it gets there end when it loads its program.
+    /// capabilities that it gets there end when it loads its program, except for root's [`OVERRIDE_MODES`].
     pub fn enter(&self) -> bool {
         // SAFETY: an open descriptor.
         let entered = unsafe { libc::setns(self.namespace.as_raw_fd(), libc::CLONE_NEWUSER) } == 0;
-        entered && bound_capabilities().is_ok()
+        let kept = (self.user == 0).then_some(OVERRIDE_MODES);
+        entered && bound_capabilities(kept).is_ok()
     }
 
     /// Completes [`Self::enter`], likewise. Call it after the last real change of the process's user.

@@ -9,6 +9,7 @@ mod hierarchy;
 use std::{
     io, mem,
     os::fd::RawFd,
+    path::PathBuf,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -28,12 +29,24 @@ pub(crate) struct Limits {
     cpu_milli: u64,
     /// Processes and threads together. Only sandboxed tasks have this limit, and all of them do.
     processes: u32,
+    /// The task's user, if it may read these limits; otherwise 0.
+    reader: u32,
+}
+
+/// A cgroup as a task in an image sees it below `/sys/fs/cgroup`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ShownCgroup {
+    /// The controllers of its hierarchy, as in `cpu,cpuacct`; empty in version 2.
+    pub controllers: String,
+    pub directory: PathBuf,
 }
 
 /// The cgroups of one keeper.
 #[derive(Debug)]
 pub(crate) struct Cgroups {
     hierarchy: Hierarchy,
+    /// The cgroups below which those of tasks are made.
+    parents: Vec<ShownCgroup>,
     made: AtomicU64,
     unused: Mutex<UnusedCgroups>,
 }
@@ -71,10 +84,15 @@ pub(crate) struct Account {
 impl Limits {
     pub fn of(spawn: &Spawn) -> Limits {
         let processes = spawn.sandbox().map_or(0, |sandbox| sandbox.max_processes);
+        // Other tasks pass their cgroups on without a system call.
+        let is_readable = spawn
+            .sandbox()
+            .is_some_and(|sandbox| spawn.memory_mib > 0 || !sandbox.root.is_empty());
         Limits {
             memory_mib: spawn.memory_mib,
             cpu_milli: spawn.cpu_milli,
             processes,
+            reader: if is_readable { spawn.user() } else { 0 },
         }
     }
 
@@ -90,6 +108,7 @@ impl Cgroups {
         let hierarchy = Hierarchy::find()?;
         hierarchy.delegate().ok()?;
         Some(Arc::new(Cgroups {
+            parents: hierarchy.parents(),
             hierarchy,
             made: AtomicU64::new(0),
             unused: Mutex::default(),
@@ -192,6 +211,19 @@ impl Slot {
     /// The files into which a new process writes `0` to move itself here.
     pub fn entrances(&self) -> Vec<RawFd> {
         self.group.entrances()
+    }
+
+    /// The cgroups that a process here is in. For a controller that this one lacks, that is the keeper's own.
+    pub fn shown(&self) -> Vec<ShownCgroup> {
+        let own = self.group.folders();
+        let mut shown = self.cgroups.parents.clone();
+        for cgroup in &mut shown {
+            let child = cgroup.directory.join(&self.group.name);
+            if own.contains(&child) {
+                cgroup.directory = child;
+            }
+        }
+        shown
     }
 
     /// Moves a process here.

@@ -9,7 +9,7 @@ use crate::{
     },
     start::{
         prepare::Prepared,
-        spawn::{ChildFiles, Spawned, Stack, spawn},
+        spawn::{ChildCgroups, ChildFiles, Spawned, Stack, spawn},
     },
     system::task_tag::TaskTag,
 };
@@ -44,12 +44,22 @@ impl Confinement {
         files: ChildFiles,
         tag: Option<TaskTag>,
     ) -> impl FnOnce(&mut Stack) -> io::Result<Spawned> + use<> {
-        let cgroups = self
-            .slot
-            .as_deref()
-            .map(Slot::entrances)
-            .unwrap_or_default();
+        let slot = self.slot.as_deref();
+        let is_container = self.sandbox.as_deref().is_some_and(Sandbox::is_container);
+        let cgroups = ChildCgroups {
+            member_lists: slot.map(Slot::entrances).unwrap_or_default(),
+            are_roots: is_container && slot.is_some(),
+        };
         move |stack| spawn(&prepared, files, tag, &cgroups, stack)
+    }
+
+    /// The signal that asks the processes here to end.
+    pub fn stop_signal(&self) -> i32 {
+        let sandbox = self.sandbox.as_deref();
+        match sandbox.map(|sandbox| sandbox.spec().stop_signal) {
+            None | Some(0) => libc::SIGTERM,
+            Some(signal) => signal,
+        }
     }
 
     /// See [`Sandbox::server_overlay`].

@@ -3,6 +3,7 @@
 //! Namespaces, mounts and filters cost several times as much as a small process. So a sandbox is built once, as a [`Sandbox`],
 //! and holds one task after the other for as long as none leaves anything in it.
 
+mod container;
 mod devices;
 mod firewall;
 mod init;
@@ -27,7 +28,7 @@ use std::{
 pub use devices::count_gpus;
 use firewall::Firewall;
 pub(crate) use instance::{Occupant, Sandbox, Tenant, bound_capabilities};
-pub use mounts::{TEMPORARY, mount_points};
+pub use mounts::{TEMPORARY, TEMPORARY_MODE, mount_points};
 pub use overlay::probe_overlay;
 pub(crate) use seccomp::FakeRoot;
 pub use seccomp::seal;
@@ -67,6 +68,11 @@ pub fn probe(sandbox: &protocol::Sandbox) -> io::Result<Support> {
 impl protocol::Sandbox {
     fn has_writable_root(&self) -> bool {
         self.root_access() != RootAccess::ReadOnly
+    }
+
+    /// Whether such a sandbox holds a single task in an image, and so can show that task's own cgroups and main process.
+    pub(crate) fn is_container(&self, tenant: Tenant) -> bool {
+        tenant == Tenant::Task && self.has_writable_root()
     }
 
     /// Whether a task can leave something here that [`Sandbox::is_clean`] would miss.

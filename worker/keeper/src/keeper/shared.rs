@@ -128,17 +128,22 @@ impl Shared {
 
     /// An empty sandbox and an empty cgroup, as far as the order asks for them.
     pub fn confinement(&self, spawn: &Spawn, tenant: Tenant) -> io::Result<Confinement> {
+        let slot = self.slot(Limits::of(spawn))?;
+        let Some(spec) = spawn.sandbox() else {
+            return Ok(Confinement {
+                sandbox: None,
+                slot,
+            });
+        };
+
+        let shown = slot.as_deref().filter(|_| spec.is_container(tenant));
         let occupant = Occupant {
             tenant,
             user: spawn.user(),
             overlay: spawn.overlay.as_str().into(),
+            cgroups: shown.map(Slot::shown).unwrap_or_default(),
         };
-        let sandbox = match spawn.sandbox() {
-            Some(spec) => Some(self.sandboxes.take(spec, occupant)?),
-            None => None,
-        };
-
-        let slot = self.slot(Limits::of(spawn))?;
+        let sandbox = Some(self.sandboxes.take(spec, occupant)?);
         Ok(Confinement { sandbox, slot })
     }
 

@@ -8,6 +8,7 @@ use crate::{
     isolation::{alias::Alias, user::Isolation},
     protocol::Spawn,
     start::error::StartError,
+    system::descriptors,
 };
 
 /// The search path for a program without a slash when the task's environment has no PATH.
@@ -22,6 +23,8 @@ pub(crate) struct Prepared {
     pub directory: CString,
     pub isolation: Isolation,
     pub alias: Option<Alias>,
+    /// `None`: the keeper's own.
+    pub open_files_limit: Option<libc::rlimit>,
     /// The process's standard output is a terminal, whose session it is to lead.
     pub has_terminal: bool,
 }
@@ -85,9 +88,10 @@ impl Prepared {
         };
 
         let isolation = Isolation::of(spawn.isolation.as_ref());
-        let has_sandbox_without_image = spawn
+        let has_image = spawn
             .sandbox()
-            .is_some_and(|sandbox| sandbox.root.is_empty());
+            .is_some_and(|sandbox| !sandbox.root.is_empty());
+        let has_sandbox_without_image = spawn.sandbox().is_some() && !has_image;
         if has_sandbox_without_image && !isolation.is_apart() {
             return Err(StartError::not_started(
                 "a sandbox needs a user other than root",
@@ -103,6 +107,12 @@ impl Prepared {
             StartError::cannot_make("user namespace for the image's user", error)
         })?;
 
+        let open_files_limit = if has_image {
+            descriptors::limit_in_image()
+        } else {
+            descriptors::limit().copied()
+        };
+
         Ok(Prepared {
             programs,
             arguments,
@@ -110,6 +120,7 @@ impl Prepared {
             directory,
             isolation,
             alias,
+            open_files_limit,
             has_terminal: false,
         })
     }

@@ -23,7 +23,7 @@ use crate::{
         error::{SpawnStep, StartError},
         prepare::Prepared,
     },
-    system::{descriptors, task_tag::TaskTag},
+    system::task_tag::TaskTag,
 };
 
 /// Bytes of the stack on which the new process prepares itself; it needs about 1 KiB.
@@ -88,6 +88,13 @@ pub(crate) struct ChildFiles {
     pub control: Option<RawFd>,
 }
 
+/// The cgroups that a new process moves itself into.
+pub(crate) struct ChildCgroups {
+    pub member_lists: Vec<RawFd>,
+    /// Whether the process sees them as the roots of their hierarchies, which is how its sandbox has mounted them.
+    pub are_roots: bool,
+}
+
 /// The outcome of a clone: there is a process to reap in either case.
 pub(crate) struct Spawned {
     pub pid: i32,
@@ -103,7 +110,7 @@ pub(crate) fn spawn(
     prepared: &Prepared,
     files: ChildFiles,
     tag: Option<TaskTag>,
-    cgroups: &[RawFd],
+    cgroups: &ChildCgroups,
     stack: &mut Stack,
 ) -> io::Result<Spawned> {
     let mut setup = ChildSetup {
@@ -112,7 +119,6 @@ pub(crate) fn spawn(
         tag,
         cgroups,
         parent: prepared.isolation.keeper(),
-        open_files_limit: descriptors::limit(),
         failed: None,
     };
 
@@ -146,10 +152,9 @@ struct ChildSetup<'a> {
     prepared: &'a Prepared,
     files: ChildFiles,
     tag: Option<TaskTag>,
-    cgroups: &'a [RawFd],
+    cgroups: &'a ChildCgroups,
     /// The keeper's process id, as the new process sees it.
     parent: i32,
-    open_files_limit: Option<&'a libc::rlimit>,
     failed: Option<FailedStep>,
 }
 
@@ -205,7 +210,7 @@ unsafe fn set_up(setup: &ChildSetup<'_>) -> Result<(), FailedStep> {
         check(SpawnStep::Directory, is_in_directory)?;
         check(SpawnStep::Signals, unblock_signals())?;
 
-        if let Some(limit) = setup.open_files_limit {
+        if let Some(limit) = &prepared.open_files_limit {
             // The child shares memory with the keeper, but not limits. A failure only leaves the limit higher.
             libc::setrlimit(libc::RLIMIT_NOFILE, limit);
         }
@@ -252,11 +257,15 @@ unsafe fn tag_or_become_subreaper(tag: Option<TaskTag>) -> bool {
 }
 
 /// A process that writes `0` to the member list of a cgroup moves itself there.
-unsafe fn enter_cgroups(member_lists: &[RawFd]) -> bool {
+unsafe fn enter_cgroups(cgroups: &ChildCgroups) -> bool {
     // SAFETY: a buffer of the length given.
-    member_lists
-        .iter()
-        .all(|file| unsafe { libc::write(*file, b"0".as_ptr().cast(), 1) == 1 })
+    let enter = |file: &RawFd| unsafe { libc::write(*file, b"0".as_ptr().cast(), 1) == 1 };
+    if !cgroups.member_lists.iter().all(enter) {
+        return false;
+    }
+
+    // SAFETY: a plain number.
+    !cgroups.are_roots || unsafe { libc::unshare(libc::CLONE_NEWCGROUP) == 0 }
 }
 
 /// Puts the files at the descriptor numbers where the program expects them.

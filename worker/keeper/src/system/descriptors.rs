@@ -3,6 +3,9 @@
 
 use std::{fs::File, io, os::fd::AsRawFd, sync::OnceLock};
 
+/// Podman's limit on open files. A far higher one stalls programs that close every possible descriptor.
+const MAX_FILES_IN_IMAGE: libc::rlim_t = 1 << 20;
+
 static LIMIT: OnceLock<libc::rlimit> = OnceLock::new();
 
 /// Marks all descriptors above 2 close-on-exec, so that tasks don't inherit them.
@@ -49,4 +52,14 @@ pub(crate) fn raise_limit(before_upgrade: Option<u64>) {
 /// The original limit on open files, which tasks get; `None` before [`raise_limit`].
 pub(crate) fn limit() -> Option<&'static libc::rlimit> {
     LIMIT.get()
+}
+
+/// Like [`limit`], for a task in an image. Container runtimes raise the soft limit to the hard one.
+pub(crate) fn limit_in_image() -> Option<libc::rlimit> {
+    let original = limit()?;
+    let raised = original.rlim_max.min(MAX_FILES_IN_IMAGE);
+    Some(libc::rlimit {
+        rlim_cur: raised.max(original.rlim_cur),
+        rlim_max: original.rlim_max,
+    })
 }

@@ -1,9 +1,12 @@
 //! Limits by cgroups of whichever version the machine has. `cargo xtask test --only cgroup2` runs these with version 2, where
 //! there are no programs but those of busybox.
 
-use std::process::Command;
+use std::{ffi::CStr, fs, io, process::Command, ptr, thread};
 
-use worker_keeper::protocol::{End, Exited, Network, Sandbox, Spawn, Stop, from_agent::Message};
+use test_needs::Need;
+use worker_keeper::protocol::{
+    End, Exited, Network, RootAccess, Sandbox, Spawn, Stop, from_agent::Message,
+};
 
 use super::{
     grid::{Keeper, key, stdout, until},
@@ -74,6 +77,84 @@ fn memory_is_limited_and_its_peak_is_known() {
         (48..128).contains(&(exited.max_memory_kib >> 10)),
         "{exited:?}"
     );
+}
+
+/// Prints the limits at the root of the mounted hierarchies, where programs in a container look.
+const READ_OWN_LIMITS: &str = "cd /sys/fs/cgroup
+    for file in memory.max cpu.max memory/memory.limit_in_bytes cpu/cpu.cfs_quota_us; do
+        [ -e $file -a ! -w $file ] && read limit rest < $file && echo $limit
+    done
+    while IFS=: read number controllers path; do [ $path = / ] || echo $path; done < /proc/self/cgroup";
+
+#[test]
+fn a_task_in_an_image_sees_its_own_cgroup_as_the_root() {
+    if !Need::Sandbox.is_met() {
+        return;
+    }
+    let check = || {
+        leave_initial_root();
+        check_own_cgroup_is_shown();
+    };
+    thread::spawn(check).join().unwrap();
+}
+
+/// Gives this thread a bind mount as its root. The virtual machine runs on its initramfs, where `pivot_root` is refused.
+#[allow(unsafe_code)]
+fn leave_initial_root() {
+    let mount = |source: &CStr, target: &CStr, flags| {
+        // SAFETY: null-terminated strings, and null pointers where they are allowed.
+        let result = unsafe {
+            libc::mount(
+                source.as_ptr(),
+                target.as_ptr(),
+                ptr::null(),
+                flags,
+                ptr::null(),
+            )
+        };
+        assert_eq!(result, 0, "{}", io::Error::last_os_error());
+    };
+
+    // SAFETY: a plain number.
+    assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNS) }, 0);
+    mount(c"none", c"/", libc::MS_REC | libc::MS_SLAVE);
+    mount(c"/", c"/tmp", libc::MS_REC | libc::MS_BIND);
+    rustix::process::chdir("/tmp").unwrap();
+    mount(c".", c"/", libc::MS_MOVE);
+    rustix::process::chroot(".").unwrap();
+}
+
+fn check_own_cgroup_is_shown() {
+    let Some(mut keeper) = start() else { return };
+    let root = keeper.directory().join("root");
+    for name in ["dev", "proc", "sys", "tmp", "var/tmp"] {
+        fs::create_dir_all(root.join(name)).unwrap();
+    }
+
+    let mut order = Spawn {
+        memory_mib: 64,
+        cpu_milli: 500,
+        directory: "/".into(),
+        ..shell(&keeper, 1, USER + 5, READ_OWN_LIMITS)
+    };
+    let sandbox = order.isolation.as_mut().unwrap().sandbox.as_mut().unwrap();
+    sandbox.root = root.to_str().unwrap().into();
+    sandbox.set_root_access(RootAccess::Copy);
+    sandbox.readable = ["/bin", "/lib", "/lib64", "/usr"].map(String::from).into();
+
+    keeper.send([Message::Spawn(order)]);
+    let exited = keeper.exited(key(1));
+    assert_eq!(stdout(&keeper, 1), "67108864\n50000\n", "{exited:?}");
+}
+
+#[test]
+fn a_task_with_a_memory_limit_can_read_it() {
+    let Some(mut keeper) = start() else { return };
+    let script = "cd /sys/fs/cgroup
+        cat .$(grep ^0:: /proc/self/cgroup | cut -d: -f3)/memory.max ||
+        cat memory$(grep :memory: /proc/self/cgroup | cut -d: -f3)/memory.limit_in_bytes";
+    limited(&mut keeper, 1, USER + 6, (64, 0), script);
+    assert_eq!(stdout(&keeper, 1), "67108864\n");
 }
 
 #[test]

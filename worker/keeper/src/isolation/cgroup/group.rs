@@ -1,11 +1,11 @@
 //! The files of one task's cgroup, in either version (cgroup-v1/*.rst and cgroup-v2.rst of the kernel's guide).
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io,
     os::{
         fd::{AsRawFd, RawFd},
-        unix::fs::FileExt,
+        unix::fs::{FileExt, PermissionsExt, chown},
     },
     path::PathBuf,
 };
@@ -105,6 +105,9 @@ impl Group {
     }
 
     pub fn set(&mut self, limits: Limits) -> io::Result<()> {
+        if self.limits.reader != limits.reader {
+            self.open_to(limits.reader)?;
+        }
         if self.limits == limits {
             return Ok(());
         }
@@ -136,6 +139,16 @@ impl Group {
             written => written?,
         }
         self.limits = limits;
+        Ok(())
+    }
+
+    /// Lets one task's user read the cgroup, as runtimes do to size their heaps and thread pools.
+    fn open_to(&mut self, reader: u32) -> io::Result<()> {
+        for folder in self.folders() {
+            chown(&folder, None, Some(reader))?;
+            fs::set_permissions(folder, Permissions::from_mode(0o750))?;
+        }
+        self.limits.reader = reader;
         Ok(())
     }
 
@@ -197,7 +210,7 @@ impl Group {
         )
     }
 
-    fn folders(&self) -> Vec<PathBuf> {
+    pub fn folders(&self) -> Vec<PathBuf> {
         let mut folders: Vec<PathBuf> = [&self.memory, &self.cpu, &self.pids]
             .into_iter()
             .flatten()
@@ -291,7 +304,7 @@ mod tests {
             .set(Limits {
                 memory_mib: 64,
                 cpu_milli: 500,
-                processes: 0,
+                ..Limits::default()
             })
             .unwrap();
         for (name, expected) in written {

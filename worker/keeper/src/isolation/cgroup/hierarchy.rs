@@ -8,10 +8,14 @@ use std::{
 
 use rustix::fs::{Access, access};
 
+use super::ShownCgroup;
+
 /// The leaf for the worker's own processes, in version 2.
 const WORKER_LEAF: &str = "millgrid-worker";
 /// The cgroups of tasks are named `millgrid-task-KEEPER-NUMBER`.
 const PREFIX: &str = "millgrid-task-";
+/// The controllers of version 1 that a task in an image sees. A JVM ignores its limits unless it finds the first four.
+const SHOWN_CONTROLLERS: [&str; 5] = ["cpu", "cpuacct", "cpuset", "memory", "pids"];
 
 /// The keeper's own cgroups.
 #[derive(Debug)]
@@ -111,6 +115,19 @@ impl Hierarchy {
         }
     }
 
+    /// The parents of tasks' cgroups, and in version 1 the keeper's cgroups of the other controllers that tasks see.
+    pub(super) fn parents(&self) -> Vec<ShownCgroup> {
+        if let Hierarchy::Unified { root, .. } = self {
+            return vec![ShownCgroup {
+                controllers: String::new(),
+                directory: root.clone(),
+            }];
+        }
+
+        let read = |path| fs::read_to_string(path).unwrap_or_default();
+        split_cgroups(&read("/proc/self/mountinfo"), &read("/proc/self/cgroup"))
+    }
+
     /// The names of this keeper's cgroups.
     pub(super) fn names(&self) -> BTreeSet<String> {
         let own = format!("{PREFIX}{}-", std::process::id());
@@ -180,6 +197,21 @@ fn is_of_this_worker(pid: &str) -> bool {
     matches!((program(pid), program("self")), (Ok(theirs), Ok(ours)) if theirs == ours)
 }
 
+/// This process's cgroups in the hierarchies that have one of [`SHOWN_CONTROLLERS`].
+fn split_cgroups(mounts: &str, memberships: &str) -> Vec<ShownCgroup> {
+    let shown = |line: &str| {
+        let controllers = line.split(':').nth(1)?;
+        let controller = controllers
+            .split(',')
+            .find(|name| SHOWN_CONTROLLERS.contains(name))?;
+        Some(ShownCgroup {
+            controllers: controllers.to_owned(),
+            directory: own(mounts, memberships, controller)?,
+        })
+    };
+    memberships.lines().filter_map(shown).collect()
+}
+
 /// The folder of this process's cgroup for a controller of version 1, or for "" that of version 2; by
 /// proc_pid_mountinfo(5) and cgroups(7).
 pub(crate) fn own(mounts: &str, memberships: &str, controller: &str) -> Option<PathBuf> {
@@ -226,5 +258,9 @@ mod tests {
                 "{controller}"
             );
         }
+
+        let shown = split_cgroups(mounts, memberships);
+        let names: Vec<&str> = shown.iter().map(|one| one.controllers.as_str()).collect();
+        assert_eq!(names, ["cpuset", "cpu,cpuacct", "memory"]);
     }
 }

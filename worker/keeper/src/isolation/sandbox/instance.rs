@@ -19,10 +19,11 @@ use std::{
 };
 
 use super::{
-    ServerOverlay, checked, during, firewall::Firewall, init::Init, landlock, mounts,
+    ServerOverlay, checked, container, during, firewall::Firewall, init::Init, landlock, mounts,
     overlay::Overlay, seccomp, traces::Traces,
 };
 use crate::{
+    isolation::cgroup::ShownCgroup,
     protocol::{self, Network, RootAccess},
     start::spawn::Stack,
     system::{task_tag::TaskTag, usage::Usage},
@@ -49,6 +50,8 @@ pub(crate) struct Occupant {
     pub user: u32,
     /// The directory for its changes to an image.
     pub overlay: PathBuf,
+    /// The cgroups that a [container](protocol::Sandbox::is_container) shows in place of the machine's.
+    pub cgroups: Vec<ShownCgroup>,
 }
 
 impl Occupant {
@@ -156,6 +159,11 @@ impl Sandbox {
         self.tenant
     }
 
+    /// See [`protocol::Sandbox::is_container`].
+    pub fn is_container(&self) -> bool {
+        self.sandbox.is_container(self.tenant)
+    }
+
     /// The processes of the task with this tag that have lost their parents. In a sandbox they go to its init, not to the
     /// keeper.
     pub fn orphans(&self, tag: Option<TaskTag>) -> Vec<i32> {
@@ -220,8 +228,12 @@ fn confine(sandbox: &protocol::Sandbox, occupant: &Occupant) -> io::Result<(Init
     if is_offline {
         raise_loopback().map_err(during("bring up the loopback interface"))?;
     }
-    let temporary = mounts::arrange(sandbox, overlay, occupant.user)?;
+    let temporary = mounts::arrange(sandbox, overlay, occupant)?;
     let init = Init::start().map_err(during("start an init with a /proc of its own"))?;
+    if !sandbox.root.is_empty() {
+        // Most programs do without `/proc/1`, so a kernel that refuses this mount must not fail them.
+        let _ = container::link_first_process(sandbox, occupant.tenant);
+    }
     let traces = Traces::open(temporary).map_err(during("list the objects of IPC"))?;
     restrict(sandbox, occupant.tenant)?;
     Ok((init, traces))
@@ -229,7 +241,7 @@ fn confine(sandbox: &protocol::Sandbox, occupant: &Occupant) -> io::Result<(Init
 
 /// Takes the rights of the calling thread, which is in the sandbox's namespaces.
 fn restrict(sandbox: &protocol::Sandbox, tenant: Tenant) -> io::Result<()> {
-    bound_capabilities().map_err(during("drop capabilities"))?;
+    bound_capabilities(None).map_err(during("drop capabilities"))?;
     let mounted = sandbox
         .mounts
         .iter()
@@ -252,15 +264,14 @@ fn restrict(sandbox: &protocol::Sandbox, tenant: Tenant) -> io::Result<()> {
         .map_err(during("install the seccomp filter"))
 }
 
-/// Keeps programs from gaining capabilities. A new process loses those of this thread when it becomes its user.
-pub(crate) fn bound_capabilities() -> io::Result<()> {
+/// Keeps programs from gaining any capability but `kept`. A new process loses those of this thread when it becomes its user.
+pub(crate) fn bound_capabilities(kept: Option<c_long>) -> io::Result<()> {
     let none: c_long = 0;
     // SAFETY: plain numbers.
     let control =
         |option, value: c_long| checked(unsafe { libc::prctl(option, value, none, none, none) });
-    for capability in
-        (0..).take_while(|capability| control(libc::PR_CAPBSET_READ, *capability).is_ok())
-    {
+    let known = (0..).take_while(|capability| control(libc::PR_CAPBSET_READ, *capability).is_ok());
+    for capability in known.filter(|capability| Some(*capability) != kept) {
         control(libc::PR_CAPBSET_DROP, capability)?;
     }
     control(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_CLEAR_ALL.into())?;

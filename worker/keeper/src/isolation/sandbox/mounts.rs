@@ -10,7 +10,7 @@ use std::{
         raw::{c_int, c_ulong},
         unix::{
             ffi::OsStrExt,
-            fs::{DirBuilderExt, PermissionsExt, symlink},
+            fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink},
         },
     },
     path::{Path, PathBuf},
@@ -19,20 +19,25 @@ use std::{
 use rustix::fs::Mode;
 
 use super::{
-    checked, devices, during,
+    Occupant, Tenant, checked, container, devices, during,
     overlay::{self, Overlay},
     volumes::Volume,
 };
-use crate::protocol;
+use crate::{isolation::cgroup::ShownCgroup, protocol};
 
 /// The folders that are private in each sandbox. With a read-only root they are empty, and share one tmpfs.
 pub const TEMPORARY: [&str; 3] = ["/tmp", "/var/tmp", SHM];
+/// The mode of each of [`TEMPORARY`].
+pub const TEMPORARY_MODE: u32 = 0o1777;
 const SHM: &str = "/dev/shm";
 /// The folder that lists the sandbox's POSIX message queues.
 pub(super) const QUEUES: &str = "/dev/mqueue";
 
 /// The machine's mounts that every image gets. The sandbox's init mounts its own `/proc` on top.
-const KERNEL: [&str; 2] = ["/proc", "/sys"];
+const KERNEL: [&str; 2] = [PROC, SYS];
+const PROC: &str = "/proc";
+const SYS: &str = "/sys";
+const CGROUPS: &str = "/sys/fs/cgroup";
 const LINKS: [(&str, &str); 5] = [
     ("/dev/fd", "/proc/self/fd"),
     ("/dev/stdin", "/proc/self/fd/0"),
@@ -58,6 +63,10 @@ enum Layer {
     Tree(File),
     /// An empty folder that can't be listed.
     Cover,
+    /// An empty folder for the layers below it.
+    Directory,
+    /// A symbolic link with this target.
+    Link(String),
 }
 
 /// The paths that the root of this sandbox must have, each with whether it is a folder.
@@ -78,21 +87,24 @@ pub fn mount_points(sandbox: &protocol::Sandbox) -> Vec<(PathBuf, bool)> {
 pub(super) fn arrange(
     sandbox: &protocol::Sandbox,
     overlay: Option<Overlay<'_>>,
-    user: u32,
+    occupant: &Occupant,
 ) -> io::Result<File> {
+    let user = occupant.user;
     // The thread has had a mask of its own since it left the machine's namespace.
     rustix::process::umask(Mode::empty());
     stop_propagation()?;
-    let of_machine = layers(sandbox)?;
+    let of_machine = layers(sandbox, &occupant.cgroups)?;
     let volumes = sandbox
         .volumes
         .iter()
         .map(|volume| Volume::open(volume, user))
         .collect::<io::Result<Vec<_>>>()?;
     enter_root(sandbox, overlay)?;
-    make_dev()?;
-    let temporary = make_temporary(sandbox)?;
-    let needed: Vec<PathBuf> = of_machine.iter().map(|(path, _)| path.clone()).collect();
+    container::write_files(sandbox, user)?;
+    make_dev(sandbox.is_container(occupant.tenant).then_some(user))?;
+    let temporary = make_temporary(sandbox, occupant.tenant)?;
+    let mut needed: Vec<PathBuf> = of_machine.iter().map(|(path, _)| path.clone()).collect();
+    needed.extend(sandbox.files.iter().map(|file| PathBuf::from(&file.path)));
     for (path, layer) in of_machine {
         match layer {
             Layer::Tree(tree) => {
@@ -102,6 +114,8 @@ pub(super) fn arrange(
                 mount(c"tmpfs", &path, libc::MS_NOSUID, c"mode=711,size=4k")?
             }
             Layer::Cover => {}
+            Layer::Directory => mount(c"tmpfs", &path, libc::MS_NOSUID, c"mode=755,size=4k")?,
+            Layer::Link(target) => symlink(target, &path)?,
         }
     }
     volumes
@@ -142,16 +156,18 @@ fn enter_root(sandbox: &protocol::Sandbox, overlay: Option<Overlay<'_>>) -> io::
 }
 
 /// Copies what the sandbox takes from the machine before any of it is covered; parents come before their children.
-fn layers(sandbox: &protocol::Sandbox) -> io::Result<Vec<(PathBuf, Layer)>> {
+fn layers(
+    sandbox: &protocol::Sandbox,
+    cgroups: &[ShownCgroup],
+) -> io::Result<Vec<(PathBuf, Layer)>> {
+    let is_private = |path: &str| sandbox.private_files().iter().any(|file| file.path == path);
     let mut shown: Vec<(PathBuf, u64)> = sandbox
         .readable
         .iter()
+        .filter(|path| !is_private(path))
         .map(|path| (path.into(), READ_ONLY))
         .collect();
     shown.extend(sandbox.writable.iter().map(|path| (path.into(), 0)));
-    if !sandbox.root.is_empty() {
-        shown.extend(KERNEL.map(|path| (path.into(), READ_ONLY)));
-    }
     let names: Vec<String> = fs::read_dir("/dev")?
         .flatten()
         .flat_map(|entry| entry.file_name().into_string())
@@ -184,6 +200,9 @@ fn layers(sandbox: &protocol::Sandbox) -> io::Result<Vec<(PathBuf, Layer)>> {
             Err(error) => return Err(during(format!("share `{}`", path.display()))(error)),
         }
     }
+    if !sandbox.root.is_empty() {
+        layers.extend(kernel_layers(cgroups).map_err(during("share /proc and /sys"))?);
+    }
     for protocol::Mount {
         source,
         target,
@@ -196,6 +215,43 @@ fn layers(sandbox: &protocol::Sandbox) -> io::Result<Vec<(PathBuf, Layer)>> {
         layers.push((target.into(), Layer::Tree(tree)));
     }
     layers.sort_by(|(one, _), (other, _)| one.cmp(other));
+    Ok(layers)
+}
+
+/// The layers of [`KERNEL`]. These cgroups, if there are any, replace the machine's.
+fn kernel_layers(cgroups: &[ShownCgroup]) -> io::Result<Vec<(PathBuf, Layer)>> {
+    let attributes = READ_ONLY | NO_SETUID | NO_DEVICES;
+    let mut layers = vec![(PROC.into(), Layer::Tree(copy(PROC.as_ref(), attributes)?))];
+    if cgroups.is_empty() {
+        match copy(SYS.as_ref(), attributes) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            tree => layers.push((SYS.into(), Layer::Tree(tree?))),
+        }
+        return Ok(layers);
+    }
+
+    // Programs look their cgroups up in `mountinfo`, which would list the machine's even if they were covered. In a user
+    // namespace, the kernel refuses to leave them out.
+    let sys = copy_alone(SYS.as_ref(), attributes).or_else(|_| copy(SYS.as_ref(), attributes))?;
+    layers.push((SYS.into(), Layer::Tree(sys)));
+
+    let is_split = cgroups.iter().any(|cgroup| !cgroup.controllers.is_empty());
+    if is_split {
+        layers.push((CGROUPS.into(), Layer::Directory));
+    }
+    for ShownCgroup {
+        controllers,
+        directory,
+    } in cgroups
+    {
+        let tree = copy_alone(directory, attributes)?;
+        layers.push((Path::new(CGROUPS).join(controllers), Layer::Tree(tree)));
+
+        for name in controllers.split(',').filter(|name| name != controllers) {
+            let link = Layer::Link(controllers.clone());
+            layers.push((Path::new(CGROUPS).join(name), link));
+        }
+    }
     Ok(layers)
 }
 
@@ -253,9 +309,15 @@ fn extend_root(directories: &[&Path]) -> io::Result<()> {
     change_root(Path::new("/tmp"))
 }
 
-fn make_dev() -> io::Result<()> {
+/// `writer` may add entries, such as the socket `/dev/log`.
+fn make_dev(writer: Option<u32>) -> io::Result<()> {
+    let options = match writer {
+        // The sticky bit protects `/dev/ptmx`, which the keeper opens for guests.
+        Some(user) => format!("mode=1775,gid={user},size=64k"),
+        None => "mode=755,size=64k".to_owned(),
+    };
     let flags = libc::MS_NOSUID | libc::MS_NOEXEC;
-    mount(c"tmpfs", "/dev", flags, c"mode=755,size=64k")?;
+    mount(c"tmpfs", "/dev", flags, &CString::new(options)?)?;
     ["/dev/pts", SHM, QUEUES]
         .iter()
         .try_for_each(|path| DirBuilder::new().mode(0o755).create(path))?;
@@ -271,7 +333,7 @@ fn make_dev() -> io::Result<()> {
         .try_for_each(|(link, target)| symlink(target, link))
 }
 
-fn make_temporary(sandbox: &protocol::Sandbox) -> io::Result<File> {
+fn make_temporary(sandbox: &protocol::Sandbox, tenant: Tenant) -> io::Result<File> {
     let shared = (!sandbox.has_writable_root())
         .then(mount_temporary)
         .transpose()?;
@@ -291,9 +353,14 @@ fn make_temporary(sandbox: &protocol::Sandbox) -> io::Result<File> {
     if let Some(shared) = shared {
         return Ok(shared);
     }
-    TEMPORARY
-        .iter()
-        .try_for_each(|path| fs::set_permissions(path, Permissions::from_mode(0o1777)))?;
+    for path in TEMPORARY {
+        // Setting a mode copies the directory into the overlay, which is slow. A fork server needs the copy, because a later
+        // one would count as a task's change.
+        let is_ready = fs::metadata(path)?.mode() & 0o7777 == TEMPORARY_MODE;
+        if !is_ready || tenant == Tenant::Server {
+            fs::set_permissions(path, Permissions::from_mode(TEMPORARY_MODE))?;
+        }
+    }
     File::open(SHM)
 }
 
@@ -310,7 +377,7 @@ fn mount_temporary() -> io::Result<File> {
     for (number, path) in TEMPORARY.iter().map(Path::new).enumerate().rev() {
         if path.is_dir() && !path.is_symlink() {
             let folder = PathBuf::from(format!("/tmp/{number}"));
-            DirBuilder::new().mode(0o1777).create(&folder)?;
+            DirBuilder::new().mode(TEMPORARY_MODE).create(&folder)?;
             attach(&copy(&folder, NO_SETUID)?, path)?;
         }
     }
@@ -341,18 +408,25 @@ pub(super) fn mount(
 
 /// A detached copy of the mounts at and below a path, with these restrictions.
 pub(super) fn copy(path: &Path, attributes: u64) -> io::Result<File> {
-    let tree = clone_tree(libc::AT_FDCWD, &text(path)?, 0)?;
+    let tree = clone_tree(libc::AT_FDCWD, &text(path)?, libc::AT_RECURSIVE)?;
     set_attributes(&tree, [attributes, 0, 0, 0]).map(|()| tree)
+}
+
+/// Like [`copy`], without the mounts below the path.
+fn copy_alone(path: &Path, attributes: u64) -> io::Result<File> {
+    let tree = clone_tree(libc::AT_FDCWD, &text(path)?, 0)?;
+    set_attributes(&tree, [attributes, 0, PRIVATE, 0]).map(|()| tree)
 }
 
 /// Like [`copy`], of an open file or directory. The machine's later mounts don't appear in it, since they would be writable.
 pub(super) fn copy_private(source: &OwnedFd, access: u64) -> io::Result<File> {
-    let tree = clone_tree(source.as_raw_fd(), c"", libc::AT_EMPTY_PATH)?;
+    let flags = libc::AT_EMPTY_PATH | libc::AT_RECURSIVE;
+    let tree = clone_tree(source.as_raw_fd(), c"", flags)?;
     set_attributes(&tree, [access | NO_SETUID | NO_DEVICES, 0, PRIVATE, 0]).map(|()| tree)
 }
 
 fn clone_tree(directory: RawFd, path: &CStr, flags: c_int) -> io::Result<File> {
-    let flags = flags | OPEN_TREE_CLONE | libc::O_CLOEXEC | libc::AT_RECURSIVE;
+    let flags = flags | OPEN_TREE_CLONE | libc::O_CLOEXEC;
     // SAFETY: a null-terminated string; the result is a new descriptor.
     Ok(unsafe {
         File::from_raw_fd(checked(libc::syscall(
