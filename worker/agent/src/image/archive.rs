@@ -21,6 +21,8 @@ const MAX_RATIO: u64 = 100;
 /// The unit of a tar archive.
 const BLOCK_BYTES: u64 = 512;
 const BUFFER_BYTES: usize = 256 << 10;
+/// The mode of an entry whose header has none.
+const UNKNOWN_MODE: u32 = 0o755;
 
 /// Turns an archive of `size` bytes into frames. A fault of the archive is told in the last frame.
 pub fn parse(archive: impl Read, size: u64, frames: &mut impl Write) -> io::Result<()> {
@@ -118,16 +120,15 @@ fn change(entry: &tar::Entry<'_, impl Read>) -> Result<Option<Change>, ImageErro
         return Ok(Some(Change {
             kind: kind.into(),
             path,
-            target: Vec::new(),
+            ..Change::default()
         }));
     }
     let (kind, target) = match entry.header().entry_type() {
         // The sandbox's own /dev covers the image's.
         _ if path.is_empty() || path.starts_with(b"dev/") => return Ok(None),
-        // Neither devices nor pipes would work in a sandbox.
-        EntryType::Char | EntryType::Block | EntryType::Fifo | EntryType::XGlobalHeader => {
-            return Ok(None);
-        }
+        // Devices would not work in a sandbox.
+        EntryType::Char | EntryType::Block | EntryType::XGlobalHeader => return Ok(None),
+        EntryType::Fifo => (Kind::Pipe, Vec::new()),
         // Old archives mark a directory only by a slash.
         EntryType::Regular if entry.path_bytes().ends_with(b"/") => (Kind::Folder, Vec::new()),
         EntryType::Directory => (Kind::Folder, Vec::new()),
@@ -145,10 +146,13 @@ fn change(entry: &tar::Entry<'_, impl Read>) -> Result<Option<Change>, ImageErro
             ));
         }
     };
+    let modified = entry.header().mtime().unwrap_or_default();
     Ok(Some(Change {
         kind: kind.into(),
         path,
         target,
+        mode: entry.header().mode().unwrap_or(UNKNOWN_MODE),
+        modified_seconds: u32::try_from(modified).unwrap_or(u32::MAX),
     }))
 }
 
@@ -158,14 +162,9 @@ fn send_file(
     frames: &mut impl Write,
 ) -> Result<(), ImageError> {
     let mut left = entry.size();
-    let is_executable = entry.header().mode().unwrap_or_default() & 0o111 != 0;
-    let modified_seconds =
-        u32::try_from(entry.header().mtime().unwrap_or_default()).unwrap_or(u32::MAX);
     Frame {
         change: Some(change),
         size: left,
-        is_executable,
-        modified_seconds,
         ..Frame::default()
     }
     .write(frames)?;

@@ -1,7 +1,7 @@
 //! A layer in the store: its regular files under numbers, and a list of the changes that it makes to a root.
 //!
-//! *Invariant*: no path of an archive is given to the kernel here. Of a file only the content, the time and whether it is
-//! executable are kept: no owner, no setuid bit, no extended attribute.
+//! *Invariant*: no path of an archive is given to the kernel here. Of a file only the content, the time and the
+//! permissions are kept: no owner, no setuid bit, no extended attribute.
 
 use std::{
     fs::Permissions,
@@ -15,11 +15,13 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{
-    ImageError,
+    ImageError, modes,
     store::{BLOCK, Draft},
 };
 use crate::files;
 
+/// The version of what the store keeps of layers and roots. It is part of their names, so that no release uses another's.
+pub const FORMAT: u32 = 2;
 const CHANGES: &str = "changes";
 /// The most entries of a layer, and of a whole image.
 pub const MAX_ENTRIES: u64 = 2_000_000;
@@ -44,6 +46,17 @@ pub struct Change {
     /// A file's name in the layer's folder, or a link's target.
     #[prost(bytes, tag = "3")]
     pub target: Vec<u8>,
+    /// See [`modes`].
+    #[prost(uint32, tag = "4")]
+    pub mode: u32,
+    #[prost(uint32, tag = "5")]
+    pub modified_seconds: u32,
+}
+
+impl Change {
+    pub fn modified(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(self.modified_seconds.into())
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
@@ -56,6 +69,7 @@ pub enum Kind {
     Whiteout = 4,
     /// Removes all that lower layers have in a folder.
     Opaque = 5,
+    Pipe = 6,
 }
 
 /// A message of the unpacker. Each change has a frame, and that of a file is followed by at least one with content. An empty
@@ -67,10 +81,6 @@ pub struct Frame {
     /// The bytes of the whole file.
     #[prost(uint64, tag = "2")]
     pub size: u64,
-    #[prost(bool, tag = "3")]
-    pub is_executable: bool,
-    #[prost(uint32, tag = "4")]
-    pub modified_seconds: u32,
     #[prost(bytes = "bytes", tag = "5")]
     pub content: Bytes,
     /// The reason why the archive is refused; any frame may say that.
@@ -121,7 +131,7 @@ pub fn store(mut frames: impl Read, draft: &mut Draft) -> Result<(), ImageError>
         changes.write_all(&(encoded.len() as u16).to_le_bytes())?;
         changes.write_all(&encoded)?;
         if change.kind() == Kind::File {
-            store_file(&frame, &mut frames, number, draft)?;
+            store_file(&change, frame.size, &mut frames, number, draft)?;
         }
     }
     Err(TOO_MANY)
@@ -153,23 +163,31 @@ fn checked(change: Change, number: u64) -> Result<Change, ImageError> {
         Kind::File => number.to_string().into_bytes(),
         Kind::HardLink => normalized(&change.target)?,
         Kind::SymbolicLink => change.target,
-        Kind::Folder | Kind::Whiteout | Kind::Opaque => Vec::new(),
+        Kind::Folder | Kind::Whiteout | Kind::Opaque | Kind::Pipe => Vec::new(),
+    };
+    let mode = if kind == Kind::Folder {
+        modes::stored_directory(change.mode)
+    } else {
+        modes::stored(change.mode)
     };
     Ok(Change {
         kind: kind.into(),
         path,
         target,
+        mode,
+        modified_seconds: change.modified_seconds,
     })
 }
 
 fn store_file(
-    head: &Frame,
+    change: &Change,
+    size: u64,
     frames: &mut impl Read,
     number: u64,
     draft: &mut Draft,
 ) -> Result<(), ImageError> {
     let mut file = files::create(&draft.folder.join(number.to_string()), 0o600)?;
-    let mut left = head.size;
+    let mut left = size;
     loop {
         let piece = Frame::read(frames)?.content;
         left = left.checked_sub(piece.len() as u64).ok_or(FAULTY)?;
@@ -179,14 +197,9 @@ fn store_file(
             break;
         }
     }
-    file.set_permissions(Permissions::from_mode(if head.is_executable {
-        0o755
-    } else {
-        0o644
-    }))?;
+    file.set_permissions(Permissions::from_mode(change.mode))?;
     // Python's compiled modules are valid only with the times of their sources.
-    Ok(file
-        .set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(head.modified_seconds.into()))?)
+    Ok(file.set_modified(change.modified())?)
 }
 
 /// A path relative to the root, without empty parts and `.`; the root itself is empty.

@@ -1,6 +1,8 @@
 //! Resolves a reference to layers and a configuration. The documents are those of the OCI image specification; Docker's
 //! schema 2 has the same fields.
 
+use std::collections::BTreeMap;
+
 use oci_spec::image::{ANNOTATION_REF_NAME, Descriptor};
 use proto::image::{Digest, Reference};
 use serde::{Deserialize, de};
@@ -34,6 +36,8 @@ pub struct Config {
     pub env: Option<Vec<String>>,
     user: Option<String>,
     working_dir: Option<String>,
+    pub stop_signal: Option<String>,
+    volumes: Option<BTreeMap<String, de::IgnoredAny>>,
 }
 
 /// A manifest or, without `config`, an index. Registries don't always say which of the two they send.
@@ -208,12 +212,16 @@ impl Config {
             .into_iter()
             .flatten()
             .flatten();
-        let words = lists.chain(&config.user).chain(&config.working_dir);
+        let words = lists
+            .chain(&config.user)
+            .chain(&config.working_dir)
+            .chain(&config.stop_signal)
+            .chain(config.volumes.iter().flat_map(BTreeMap::keys));
         if words.clone().count() > MAX_WORDS
             || words.map(String::len).sum::<usize>() > MAX_WORD_BYTES
         {
             return Err(ImageError::Invalid {
-                why: "its command and environment have more than 1024 entries or 128 KiB",
+                why: "its command, environment and volumes have more than 1024 entries or 128 KiB",
             });
         }
         Ok(config)
@@ -237,6 +245,11 @@ impl Config {
     /// The image's user; empty when the image names none.
     pub fn user(&self) -> &str {
         self.user.as_deref().unwrap_or_default()
+    }
+
+    /// The paths of the image's volumes.
+    pub fn volumes(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().flatten().map(|(path, _)| path.as_str())
     }
 
     /// The working directory, relative to the root. Empty when the image names none; builders write `/` for that.

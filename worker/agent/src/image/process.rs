@@ -5,7 +5,12 @@ use std::path::Path;
 use bytes::Bytes;
 use proto::v1::JobSpec;
 
-use super::{ImageError, account::Account, manifest::Resolved};
+use super::{
+    ImageError,
+    account::Account,
+    manifest::{Config, Resolved},
+    system_files::host_name,
+};
 use crate::attempt::launch::Launch;
 
 /// Variables of the worker that describe the machine's own files.
@@ -15,6 +20,8 @@ const OPEN_MPI_AS_ROOT: [&str; 2] = [
     "OMPI_ALLOW_RUN_AS_ROOT=1",
     "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1",
 ];
+/// tini, the entry point of many images, warns at every start that it isn't process 1, unless it has this.
+const TINI_AS_CHILD: &str = "TINI_SUBREAPER=1";
 
 /// Puts the entrypoint, and the image's command if the job has none, in front of the job's command.
 pub fn complete_command(
@@ -71,6 +78,7 @@ pub fn adapt(
         .image
         .as_ref()
         .is_some_and(|wanted| wanted.start_in_workdir);
+    choose_directory(launch, spec, config, as_docker);
 
     let is_own = |name: &str| spec.env.contains_key(name) || spec.secrets.contains_key(name);
     let stays = |entry: &Bytes| {
@@ -80,8 +88,18 @@ pub fn adapt(
             .all(|dropped| name != Some(dropped.as_bytes()) || is_own(dropped))
     };
     launch.env.retain(stays);
-    let mut variables = vec![format!("PATH={}", config.search_path())];
+    let mut variables = vec![
+        format!("PATH={}", config.search_path()),
+        format!("HOSTNAME={}", host_name()),
+        TINI_AS_CHILD.to_owned(),
+    ];
     variables.extend((!has_home).then(|| "HOME=/tmp".to_owned()));
+
+    // A temporary file can be renamed only within its mount, so it must be on that of the task's directory.
+    let starts_in_workdir = Path::new(&launch.directory) == Path::new("/").join(config.directory());
+    if starts_in_workdir && launch.variable("TMPDIR").is_some() {
+        variables.push("TMPDIR=/tmp".to_owned());
+    }
     if let Some(Account {
         name,
         home,
@@ -122,7 +140,10 @@ pub fn adapt(
         variables.push(format!("MILLGRID_WORK={}", work.display()).into());
     }
     launch.add(variables);
+}
 
+/// Moves a launch into the image's `WORKDIR`, unless its job needs another directory.
+fn choose_directory(launch: &mut Launch, spec: &JobSpec, config: &Config, as_docker: bool) {
     // Staged files lie in the attempt's directory, and commands name them by relative paths.
     let stages = !(spec.inputs.is_empty()
         && spec.files.is_empty()

@@ -16,8 +16,10 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     Entry, ImageError, Images, blocking,
+    layer::FORMAT,
     manifest::{self, Resolved},
-    root,
+    modes::Modes,
+    root::{self, Recipe},
     source::Source,
     store::Draft,
     unpacker,
@@ -141,7 +143,7 @@ impl<'a> Pull<'a> {
     }
 
     /// The root file system of an image.
-    pub async fn root(&self, image: &Resolved) -> Result<Arc<Entry>, ImageError> {
+    pub async fn root(&self, image: &Resolved, modes: Modes) -> Result<Arc<Entry>, ImageError> {
         let store = &self.images.store;
         // Space for one layer must not be made by evicting another of the same image.
         let _stored: Vec<_> = image
@@ -152,20 +154,23 @@ impl<'a> Pull<'a> {
         let layers =
             stream::iter(image.layers.clone()).map(|(digest, size)| self.layer(digest, size));
         let layers: Vec<Arc<Entry>> = layers.buffered(DOWNLOADS).try_collect().await?;
-        let directory = image.config.directory().to_owned();
-        let mount_points = self.images.mount_points.clone();
-        let home = image.config.variable("HOME").unwrap_or_default().to_owned();
-        let name = format!(
-            "root-{}",
-            hashed(&(&image.layers, &directory, &home, &mount_points))
-        );
+
+        let config = &image.config;
+        let others = config.variable("HOME").into_iter().chain(config.volumes());
+        let recipe = Recipe {
+            modes,
+            working_directory: config.directory().to_owned(),
+            other_directories: others.map(str::to_owned).collect(),
+            mount_points: self.images.mount_points.clone(),
+        };
+        let name = format!("root-v{FORMAT}-{}", hashed(&(&image.layers, &recipe)));
         let _flight = self.images.single_flight(name.clone()).await;
         if let Some(root) = store.find(&name) {
             return Ok(root);
         }
         let mut draft = store.begin(name, &self.bytes)?;
         blocking(move || {
-            root::assemble(&mut draft, &layers, &directory, &home, &mount_points)?;
+            root::assemble(&mut draft, &layers, &recipe)?;
             draft.finish(layers)
         })
         .await
@@ -264,7 +269,7 @@ impl<'a> Pull<'a> {
 }
 
 fn layer_name(digest: Digest) -> String {
-    format!("layer-{}", digest.hex())
+    format!("layer-v{FORMAT}-{}", digest.hex())
 }
 
 /// A name for a value. Should another release print the value differently, the cost is one more pull.

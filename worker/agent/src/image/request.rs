@@ -12,7 +12,8 @@ use worker_keeper::protocol::{self, RootAccess};
 
 use super::{
     Entry, ImageError, Images, Pulled, account::Account, audience::Requester, error::brief,
-    manifest::Resolved, mounts, process, pull::Pull, root, source::Source, workdir::Workdir,
+    manifest::Resolved, modes::Modes, mounts, process, pull::Pull, root, source::Source,
+    stop_signal, system_files, workdir::Workdir,
 };
 use crate::{
     attempt::{cleanup::WORK, launch::Launch, prepare::AttemptPaths},
@@ -88,12 +89,7 @@ impl ImageRequest {
             sandbox.volumes = mounts::volumes(&self.images.mounts, &spec.mounts, self.requester())?;
             let reference = self.reference()?;
             let user = self.user();
-            // Layers that have arrived stay in the store, so a retry fetches only the others.
-            let (image, root) = outage::retry(
-                || Box::pin(self.pull(&reference, credentials)),
-                ImageError::outage,
-            )
-            .await?;
+            let (image, mut root) = self.pull(&reference, credentials, Modes::Exact).await?;
             let tree = root.folder.join(root::TREE);
             let work = self.paths.directory.join(WORK);
             let words_of_job = launch.argv.len();
@@ -127,11 +123,21 @@ impl ImageRequest {
             {
                 driver.apply(launch, &mut sandbox);
             }
-            sandbox.root = tree.to_string_lossy().into_owned();
+
+            let alias = account.map(|account| account.alias);
+            if sandbox.root_access() == RootAccess::ReadOnly {
+                (_, root) = self.pull(&reference, credentials, Modes::Readable).await?;
+            } else {
+                let ids = alias.unwrap_or(protocol::Alias { user, group: user });
+                sandbox.files =
+                    system_files::of_task(&sandbox, &tree, ids, image.config.directory());
+            }
+            sandbox.root = root.folder.join(root::TREE).to_string_lossy().into_owned();
+            sandbox.stop_signal = stop_signal::choose(&image.config, spec).unwrap_or_default();
             let isolation = protocol::TaskIsolation {
                 user,
                 sandbox: Some(sandbox),
-                alias: account.map(|account| account.alias),
+                alias,
             };
             if let Some(server) = &mut launch.fork_server {
                 server.move_into(&isolation);
@@ -151,10 +157,17 @@ impl ImageRequest {
         &self,
         reference: &Reference,
         credentials: Option<&str>,
+        modes: Modes,
     ) -> Result<(Arc<Resolved>, Arc<Entry>), ImageError> {
-        let (pull, image) = self.resolve(reference, credentials).await?;
-        let root = pull.root(&image).await?;
-        Ok((image, root))
+        let attempt = || {
+            Box::pin(async move {
+                let (pull, image) = self.resolve(reference, credentials).await?;
+                let root = pull.root(&image, modes).await?;
+                Ok((image, root))
+            })
+        };
+        // Layers that have arrived stay in the store, so a retry fetches only the others.
+        outage::retry(attempt, ImageError::outage).await
     }
 
     async fn resolve<'a>(

@@ -9,21 +9,25 @@ use std::{
     io::{self, ErrorKind},
     os::{
         fd::{AsRawFd, OwnedFd},
-        unix::{ffi::OsStrExt, fs::PermissionsExt},
+        unix::{
+            ffi::OsStrExt,
+            fs::{PermissionsExt, symlink},
+        },
     },
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use rustix::{
-    fs::{Mode, OFlags, ResolveFlags, openat2},
+    fs::{AtFlags, Mode, OFlags, ResolveFlags, Timespec, Timestamps, mkfifoat, openat2, utimensat},
     io::Errno,
 };
-use worker_keeper::remove_tree;
+use worker_keeper::{TEMPORARY, TEMPORARY_MODE, remove_tree};
 
 use super::{
     Entry, ImageError,
     layer::{self, Change, Kind, MAX_ENTRIES, TOO_MANY, normalized, split},
+    modes::Modes,
     store::{BLOCK, Draft},
 };
 use crate::files;
@@ -34,20 +38,33 @@ pub const TREE: &str = "tree";
 const NAME_BYTES: u64 = 264;
 /// The kernel gives up on a `..` in a link when anything on the machine is renamed or mounted meanwhile.
 const LOOKUPS: usize = 1_000;
+/// Decompressors refuse to replace a file that has other links, so a root gets its own copy of small ones with these endings.
+const COMPRESSED: [&str; 3] = [".gz", ".bz2", ".xz"];
+const MAX_COMPRESSED_BYTES: u64 = 16 << 20;
 
-/// Applies the layers, lowest first, and adds the working directory, the home and the mount points, which are folders or not.
+/// Everything besides its layers that decides the contents of a root.
+#[derive(Debug)]
+pub struct Recipe {
+    pub modes: Modes,
+    pub working_directory: String,
+    /// The home and the volumes. One that can't be a directory fails only the programs that need it.
+    pub other_directories: Vec<String>,
+    /// Each with whether it is a folder.
+    pub mount_points: Vec<(PathBuf, bool)>,
+}
+
+/// Applies the layers, lowest first, and adds what the recipe names.
 pub fn assemble(
     draft: &mut Draft,
     layers: &[Arc<Entry>],
-    directory: &str,
-    home: &str,
-    mount_points: &[(PathBuf, bool)],
+    recipe: &Recipe,
 ) -> Result<(), ImageError> {
     let tree = draft.folder.join(TREE);
     make_folder(&tree)?;
     let mut root = Root {
         top: files::directory(&tree)?,
         draft,
+        modes: recipe.modes,
         entries: 0,
     };
     for layer in layers {
@@ -58,24 +75,33 @@ pub fn assemble(
         layer::replay(&layer.folder, |change| {
             root.add(change, &layer.folder).map_err(blame(&change.path))
         })?;
+        // Adding an entry changes the time of its folder.
+        layer::replay(&layer.folder, |change| {
+            root.finish_folder(change).map_err(blame(&change.path))
+        })?;
     }
-    root.folder(&normalized(directory.as_bytes())?)
-        .map_err(blame(directory.as_bytes()))?;
-    // A home that can't exist, such as a file, fails only the programs that need it.
-    let _ = normalized(home.as_bytes()).and_then(|home| root.folder(&home));
+
+    let directory = recipe.working_directory.as_bytes();
+    root.folder(&normalized(directory)?)
+        .map_err(blame(directory))?;
+    for other in &recipe.other_directories {
+        let _ = normalized(other.as_bytes()).and_then(|path| root.folder(&path));
+    }
+    for (path, is_folder) in &recipe.mount_points {
+        make_mount_point(&tree, path, *is_folder)?;
+    }
+
     root.configure_apt()?;
-    mount_points
-        .iter()
-        .try_for_each(|(path, is_folder)| Ok(make_mount_point(&tree, path, *is_folder)?))
+    Ok(root.link_mount_table()?)
 }
 
-/// Opens a path as a process with this root would.
+/// Opens a path as a process with this root would, but never waits for a named pipe.
 pub fn open_in(tree: &Path, path: impl AsRef<Path>) -> io::Result<File> {
     let path = path.as_ref().as_os_str().as_bytes();
     Ok(open(
         &files::directory(tree)?,
         path,
-        OFlags::RDONLY,
+        OFlags::RDONLY | OFlags::NONBLOCK,
         ResolveFlags::NO_MAGICLINKS,
     )?
     .into())
@@ -106,6 +132,7 @@ fn open(
 struct Root<'a> {
     top: OwnedFd,
     draft: &'a mut Draft,
+    modes: Modes,
     entries: u64,
 }
 
@@ -154,13 +181,69 @@ impl Root<'_> {
         }
         remove_tree(&place)?;
         match change.kind() {
-            Kind::SymbolicLink => Ok(std::os::unix::fs::symlink(target, place)?),
+            Kind::SymbolicLink => {
+                symlink(target, place)?;
+                Ok(set_time(&parent, name, change)?)
+            }
             Kind::HardLink => {
                 let (folder, name) = split(&change.target);
                 let folder = self.open_folder(folder)?;
                 self.link(&below(&folder, name), &place)
             }
-            _ => self.link(&layer.join(target), &place),
+            // Tasks that share a root would share its pipes, so they get empty files.
+            Kind::Pipe if self.modes == Modes::Readable => Ok(write_new(&place, "")?),
+            Kind::Pipe => {
+                mkfifoat(&parent, name, Mode::empty())?;
+                fs::set_permissions(place, Permissions::from_mode(change.mode))?;
+                Ok(set_time(&parent, name, change)?)
+            }
+            _ => self.add_file(change, &layer.join(target), &place),
+        }
+    }
+
+    /// Links a file of a layer into the root, unless the root needs its own.
+    fn add_file(&mut self, change: &Change, file: &Path, place: &Path) -> Result<(), ImageError> {
+        let mode = self.modes.of_file(change.mode);
+        if mode != change.mode {
+            self.copy(file, place)?;
+            return Ok(fs::set_permissions(place, Permissions::from_mode(mode))?);
+        }
+
+        let is_compressed = COMPRESSED
+            .iter()
+            .any(|ending| change.path.ends_with(ending.as_bytes()));
+        if is_compressed && file.metadata()?.len() <= MAX_COMPRESSED_BYTES {
+            return self.copy(file, place);
+        }
+        self.link(file, place)
+    }
+
+    /// Gives a folder its mode and time, unless a later entry of its layer has replaced it.
+    fn finish_folder(&self, change: &Change) -> Result<(), ImageError> {
+        if change.kind() != Kind::Folder {
+            return Ok(());
+        }
+        let (parent, name) = split(&change.path);
+        let opened = self
+            .open_folder(parent)
+            .and_then(|parent| open(&parent, name, OFlags::DIRECTORY, ResolveFlags::NO_SYMLINKS));
+        let folder = match opened {
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
+            opened => File::from(opened?),
+        };
+
+        folder.set_permissions(Permissions::from_mode(self.modes.of_directory(change.mode)))?;
+        Ok(folder.set_modified(change.modified())?)
+    }
+
+    /// Container runtimes add `/etc/mtab` to an image that lacks it.
+    fn link_mount_table(&self) -> io::Result<()> {
+        let Ok(folder) = self.open_folder(b"etc") else {
+            return Ok(());
+        };
+        match symlink("/proc/mounts", below(&folder, b"mtab")) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+            linked => linked,
         }
     }
 
@@ -171,19 +254,28 @@ impl Root<'_> {
         };
         let place = below(&folder, b"zz-millgrid");
         remove_tree(&place)?;
-        fs::write(&place, "APT::Sandbox::User \"root\";\n")?;
-        fs::set_permissions(place, Permissions::from_mode(0o644))
+        write_new(&place, "APT::Sandbox::User \"root\";\n")
     }
 
     fn link(&mut self, file: &Path, place: &Path) -> Result<(), ImageError> {
         match fs::hard_link(file, place) {
             // Another image may have used up the links of a file that both share.
-            Err(error) if error.kind() == ErrorKind::TooManyLinks && !file.is_symlink() => {
-                self.count(file.metadata()?.len() + BLOCK)?;
-                Ok(fs::copy(file, place).map(drop)?)
+            Err(error)
+                if error.kind() == ErrorKind::TooManyLinks
+                    && file.symlink_metadata()?.is_file() =>
+            {
+                self.copy(file, place)
             }
             linked => Ok(linked?),
         }
+    }
+
+    /// Copies a regular file with its mode and time.
+    fn copy(&mut self, file: &Path, place: &Path) -> Result<(), ImageError> {
+        let found = file.metadata()?;
+        self.draft.reserve(found.len().next_multiple_of(BLOCK))?;
+        fs::copy(file, place)?;
+        Ok(File::open(place)?.set_modified(found.modified()?)?)
     }
 
     /// Opens a folder, and makes what is missing of it: archives need not list parents.
@@ -234,6 +326,25 @@ impl Root<'_> {
     }
 }
 
+/// Writes a file that all users can read, at a path where there is nothing.
+fn write_new(place: &Path, content: &str) -> io::Result<()> {
+    fs::write(place, content)?;
+    fs::set_permissions(place, Permissions::from_mode(0o644))
+}
+
+/// Gives an entry of a folder the time of its change, without following a link.
+fn set_time(folder: &OwnedFd, name: &[u8], change: &Change) -> rustix::io::Result<()> {
+    let time = Timespec {
+        tv_sec: change.modified_seconds.into(),
+        tv_nsec: 0,
+    };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    utimensat(folder, name, &times, AtFlags::SYMLINK_NOFOLLOW)
+}
+
 /// Replaces every link on the way, so that an image can't redirect what the keeper mounts.
 fn make_mount_point(tree: &Path, path: &Path, is_folder: bool) -> io::Result<()> {
     let mut place = tree.to_owned();
@@ -241,11 +352,16 @@ fn make_mount_point(tree: &Path, path: &Path, is_folder: bool) -> io::Result<()>
         make_folder(&place)?;
         place.push(part);
     }
-    if is_folder {
-        make_folder(&place)
-    } else {
-        remove_tree(&place).and_then(|()| files::write(&place, b"", 0o644))
+    if !is_folder {
+        return remove_tree(&place).and_then(|()| files::write(&place, b"", 0o644));
     }
+
+    make_folder(&place)?;
+    // Otherwise the keeper would set this mode for each task.
+    if TEMPORARY.map(Path::new).contains(&path) {
+        fs::set_permissions(place, Permissions::from_mode(TEMPORARY_MODE))?;
+    }
+    Ok(())
 }
 
 /// Keeps a folder that is there, and replaces anything else.

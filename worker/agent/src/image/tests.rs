@@ -61,7 +61,13 @@ fn image(store: &Arc<Store>, name: &str, archives: &[Vec<u8>]) -> Result<Arc<Ent
         layers.push(draft.finish(Vec::new())?);
     }
     let mut draft = store.begin(format!("root-{name}"), &bytes)?;
-    root::assemble(&mut draft, &layers, "", "", &[("/z/z".into(), true)])?;
+    let recipe = root::Recipe {
+        modes: modes::Modes::Exact,
+        working_directory: String::new(),
+        other_directories: Vec::new(),
+        mount_points: vec![("/z/z".into(), true)],
+    };
+    root::assemble(&mut draft, &layers, &recipe)?;
     draft.finish(layers)
 }
 
@@ -89,7 +95,7 @@ fn outcome(archives: &[Vec<u8>]) -> Result<String, String> {
         if facts.is_symlink() {
             found.push(format!("{name}>"));
         } else if !facts.is_dir() {
-            assert_eq!((facts.mode(), facts.mtime()), (0o100_755, 1_000), "{name}");
+            assert_eq!((facts.mode(), facts.mtime()), (0o100_777, 1_000), "{name}");
             found.push(format!(
                 "{name}={}",
                 fs::read_to_string(entry.path()).unwrap()
@@ -171,6 +177,8 @@ fn an_unpacker_is_not_trusted() {
             kind: kind.into(),
             path: path.into(),
             target: target.into(),
+            mode: u32::MAX,
+            modified_seconds: 0,
         });
         let mut frames = Vec::<u8>::new();
         Frame {
@@ -193,6 +201,7 @@ fn an_unpacker_is_not_trusted() {
     let draft = stored(Kind::File, "a", "/etc/shadow", 2).unwrap();
     let is_own = |change: &Change| {
         assert_eq!(change.target, b"1");
+        assert_eq!(change.mode, 0o777);
         Ok(())
     };
     layer::replay(&draft.folder, is_own).unwrap();

@@ -1,23 +1,25 @@
 //! The private, writable root of an attempt: an overlay, or a copy on a machine that can't mount one.
 
 use std::{
-    fs::{self, DirBuilder, File, Permissions},
+    fs::{self, DirBuilder, File, Metadata},
     io,
-    os::unix::fs::{DirBuilderExt, PermissionsExt, lchown, symlink},
+    os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, lchown, symlink},
     path::Path,
     sync::{Arc, Weak},
 };
 
+use rustix::fs::{CWD, Mode, mkfifoat};
 use walkdir::WalkDir;
 use worker_keeper::{
     protocol::{RootAccess, TaskIsolation},
     remove_tree,
 };
 
-use super::{Pulled, root};
+use super::{Pulled, modes::is_shareable, root};
 use crate::attempt::cleanup::IMAGE;
 
-/// In a copy for a separate user, larger files are hard links that the task can replace but not modify.
+/// In a copy for a separate user, larger files are hard links if they are [shareable](is_shareable). The task can replace
+/// them, but not modify them.
 const COPIED_FILE_BYTES: u64 = 1 << 20;
 
 /// Finds out how tasks of this user get a writable root; user 0 is the worker's own.
@@ -67,6 +69,7 @@ impl Pulled {
 
 /// Stops early once `wanted` is gone, as when the attempt is cancelled.
 fn copy_tree(from: &Path, to: &Path, user: u32, wanted: &Weak<()>) -> io::Result<()> {
+    let mut directories = Vec::new();
     for entry in WalkDir::new(from)
         .into_iter()
         .take_while(|_| wanted.strong_count() > 0)
@@ -74,25 +77,46 @@ fn copy_tree(from: &Path, to: &Path, user: u32, wanted: &Weak<()>) -> io::Result
         let entry = entry?;
         let found = entry.metadata()?;
         let copy = to.join(entry.path().strip_prefix(from).map_err(io::Error::other)?);
-        if found.is_dir() {
-            fs::create_dir(&copy)?;
-            fs::set_permissions(&copy, Permissions::from_mode(0o755))?;
-        } else if found.is_symlink() {
-            symlink(fs::read_link(entry.path())?, &copy)?;
-        } else if user != 0
-            && found.len() > COPIED_FILE_BYTES
-            && fs::hard_link(entry.path(), &copy).is_ok()
-        {
+        if user != 0 && is_linked(&found) && fs::hard_link(entry.path(), &copy).is_ok() {
             // The file is the store's, and must keep its owner.
             continue;
-        } else {
-            fs::copy(entry.path(), &copy)?;
-            // Python's compiled modules are valid only with the times of their sources.
-            File::open(&copy)?.set_modified(found.modified()?)?;
         }
+
+        copy_entry(entry.path(), &found, &copy)?;
         if user != 0 {
             lchown(&copy, Some(user), Some(user))?;
         }
+        if found.is_dir() {
+            directories.push((copy, found.modified()?));
+        }
+    }
+
+    // Adding an entry changes the time of its directory.
+    for (directory, modified) in directories {
+        File::open(directory)?.set_modified(modified)?;
     }
     Ok(())
+}
+
+fn is_linked(found: &Metadata) -> bool {
+    found.is_file() && found.len() > COPIED_FILE_BYTES && is_shareable(found.mode())
+}
+
+/// Copies one entry with its mode, but not what a directory contains.
+fn copy_entry(source: &Path, found: &Metadata, copy: &Path) -> io::Result<()> {
+    if found.is_symlink() {
+        return symlink(fs::read_link(source)?, copy);
+    }
+    if found.is_file() {
+        fs::copy(source, copy)?;
+        // Python's compiled modules are valid only with the times of their sources.
+        return File::open(copy)?.set_modified(found.modified()?);
+    }
+
+    if found.file_type().is_fifo() {
+        mkfifoat(CWD, copy, Mode::empty())?;
+    } else {
+        fs::create_dir(copy)?;
+    }
+    fs::set_permissions(copy, found.permissions())
 }

@@ -26,7 +26,7 @@ use crate::{
 /// Sockets there lead to services that act for any user, and a read-only mount doesn't close a socket.
 const SERVICES: [&str; 2] = ["/run/dbus", "/run/user"];
 /// Files by which programs in an image resolve names as the machine does.
-const RESOLVER: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
+pub const RESOLVER: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
 
 /// The configuration of the sandbox.
 #[derive(Debug, Clone)]

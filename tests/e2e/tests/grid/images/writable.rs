@@ -3,7 +3,9 @@
 use std::{fs, process::Command};
 
 use e2e::{CommandLine, Grid, Machine, Options, Test, until};
-use proto::v1::{Image, JobSpec, Mount, NodeOverride, SubmitJobRequest};
+use proto::v1::{
+    Blob, Constraint, ForkServer, Image, JobSpec, LocalFile, Mount, NodeOverride, SubmitJobRequest,
+};
 use serde_json::json;
 
 use super::{
@@ -14,6 +16,7 @@ use crate::{SHORT_TIMEOUT, access::User};
 
 const IMAGE: &str = "s3://dev/tool:v1";
 const APP: &str = r#"mkdir -p app/results etc tmp; echo old | tee app/conf app/results/old > tmp/own; ln -s /proc link
+    truncate -s 2M open; chmod 666 open; mkdir -m 700 keys; truncate -s 2M keys/large; chmod 600 keys/large; mkfifo pipe
     echo root:x:0:0::/etc:/bin/sh > etc/passwd
     printf '#!/bin/sh\ncat conf words > results/out' > app/run.sh
     printf '#!/bin/sh\n[ $(id -u) != 0 ] || exec gosu app "$0"' > app/server; chmod +x app/run.sh app/server"#;
@@ -22,7 +25,7 @@ fn make_image(grid: &Test) {
     let layout = Layout::new(grid.object("tool"));
     let programs = PROGRAMS.replace(
         "/bin/cat",
-        "/bin/cat /bin/mkdir /bin/rm /bin/chown /usr/bin/head /usr/bin/fallocate",
+        "/bin/cat /bin/mkdir /bin/rm /bin/chown /usr/bin/head /usr/bin/fallocate /usr/bin/stat",
     );
     layout.image(
         &[&layout.layer(&programs), &layout.layer(APP)],
@@ -32,6 +35,9 @@ fn make_image(grid: &Test) {
 
 fn check_changes_are_private(grid: &Test, machine: &str) {
     let script = "test ! -e /new -a -e results/old; echo new >> conf; echo > /new; rm -r results; mkdir results
+        test $(stat -c %s /open) = 2097152; echo new >> /open; echo new >> /keys/large
+        case $(cat /etc/hosts) in *added*) exit 1; esac; echo added >> /etc/hosts
+        test $(stat -c %a /keys)$(stat -c %a /keys/large) = 700600 -a -p /pipe
         test ! -e results/old; echo new >> /tmp/own; chown 7:7 conf || echo denied; cat conf /tmp/own";
     let here = format!("--constraint=machine={machine}");
     assert_eq!(
@@ -78,6 +84,56 @@ fn changes_to_an_image_are_private_count_against_the_disk_and_vanish() {
     let nested = Machine::start_sandboxed_after(prelude, &grid, "nested", "", None).unwrap();
     assert!(nested.log().contains("a copy of its image"));
     check_changes_are_private(&grid, "nested");
+    check_a_shared_root_is_readable(&grid, "nested");
+}
+
+/// Without overlayfs, tasks with a fork server share the store's root, in which they own nothing.
+fn check_a_shared_root_is_readable(grid: &Test, machine: &str) {
+    let script = "head -c 1 /keys/large; test ! -w /open -a ! -p /pipe";
+    let spec = JobSpec {
+        image: Some(Image {
+            reference: IMAGE.into(),
+            ..Image::default()
+        }),
+        command: ["sh", "-ec", script].map(String::from).to_vec(),
+        files: vec![LocalFile {
+            path: "empty".into(),
+            blob: Some(Blob::default()),
+            executable: false,
+        }],
+        fork_server: Some(ForkServer {
+            files: vec!["empty".into()],
+            ..ForkServer::default()
+        }),
+        constraints: vec![Constraint {
+            label: "machine".into(),
+            values: vec![machine.into()],
+            ..Constraint::default()
+        }],
+        ..JobSpec::default()
+    };
+    check_succeeds(grid, spec);
+}
+
+/// Submits a job that the command line can't express, and waits for it.
+fn check_succeeds(grid: &Test, spec: JobSpec) {
+    let ann = User::new(grid, "ann", "submitter");
+    let endpoints = grid.variable("MILLGRID_ENDPOINT");
+    let request = SubmitJobRequest {
+        spec: Some(Box::new(spec)),
+        ..SubmitJobRequest::default()
+    };
+    let submit = async {
+        ann.connect(endpoints.split(',').next().unwrap())
+            .jobs()
+            .submit(request)
+            .await
+    };
+    let job = tokio::runtime::Runtime::new()
+        .unwrap()
+        .block_on(submit)
+        .unwrap();
+    grid.millgrid(["wait", &job.id.to_string()]).ok();
 }
 
 #[test]
@@ -207,21 +263,5 @@ fn a_command_finds_both_its_workdir_and_its_inputs_and_nodes_may_differ() {
         }],
         ..JobSpec::default()
     };
-    let ann = User::new(&grid, "ann", "submitter");
-    let endpoints = grid.variable("MILLGRID_ENDPOINT");
-    let request = SubmitJobRequest {
-        spec: Some(Box::new(spec)),
-        ..SubmitJobRequest::default()
-    };
-    let submit = async {
-        ann.connect(endpoints.split(',').next().unwrap())
-            .jobs()
-            .submit(request)
-            .await
-    };
-    let job = tokio::runtime::Runtime::new()
-        .unwrap()
-        .block_on(submit)
-        .unwrap();
-    grid.millgrid(["wait", &job.id.to_string()]).ok();
+    check_succeeds(&grid, spec);
 }
