@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use futures::{StreamExt, stream::FuturesUnordered};
 use proto::v1::{
     BootstrapRequest, ClusterStatus, GetClusterStatusRequest, GetHistoryRequest, GetMemberRequest,
-    ListWorkersRequest, Member, WorkerState, cluster_service_client::ClusterServiceClient,
+    ListWorkersRequest, Member, Worker, WorkerState, cluster_service_client::ClusterServiceClient,
     job_service_client::JobServiceClient, worker_service_client::WorkerServiceClient,
 };
 use tokio::time::timeout;
@@ -149,8 +149,8 @@ impl Members {
         self.first(query).await
     }
 
-    /// The names of workers that have joined and take tasks.
-    pub async fn workers(&mut self) -> Option<Vec<String>> {
+    /// The workers that have joined and take tasks.
+    pub async fn workers(&mut self) -> Option<Vec<Worker>> {
         let query = |channel: Channel| async move {
             let request = ListWorkersRequest {
                 page_size: 1000,
@@ -165,7 +165,7 @@ impl Members {
                 // A worker with a full disk counts as joined; it reports the problem itself.
                 matches!(worker.state(), WorkerState::Ready | WorkerState::DiskFull)
             });
-            Some(ready.map(|worker| worker.name).collect())
+            Some(ready.collect())
         };
         self.first(query).await
     }

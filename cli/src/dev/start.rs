@@ -2,6 +2,7 @@
 
 use std::{env, fs, path::Path, time::Duration};
 
+use proto::v1::Worker;
 use tokio::{
     net::TcpStream,
     time::{Instant, interval, sleep},
@@ -249,17 +250,49 @@ async fn bring_up(state: &State, record: &Record) -> Result<(Vec<ChildProcess>, 
     expected.sort();
     let joined = async || {
         let joined = members.workers().await?;
-        expected
-            .iter()
-            .all(|name| joined.contains(name))
-            .then_some(())
+        let has_joined = |name: &String| joined.iter().any(|worker| worker.name == *name);
+        let is_complete = expected.iter().all(has_joined);
+        is_complete.then_some(joined)
     };
-    wait.until("not all workers joined", joined).await?;
+    let workers = wait.until("not all workers joined", joined).await?;
+    if record.sandbox && lacks_sandbox(&workers) {
+        tell!(
+            "warning: tasks run as separate users, but without a sandbox or images, because this machine doesn't allow \
+             them; root needs CAP_SYS_ADMIN, as in a privileged container. The workers' logs in {} give the reason",
+            state.logs().display()
+        );
+    }
     wait.until("the coordinators don't agree on the rules", async || {
         members.is_complete().await
     })
     .await?;
     Ok((wait.processes, led.leader))
+}
+
+/// Whether the workers could not build a sandbox, or, while pools have started none, won't be able to.
+fn lacks_sandbox(workers: &[Worker]) -> bool {
+    if workers.is_empty() {
+        return may_mount() == Some(false);
+    }
+    let is_off = |worker: &Worker| {
+        worker
+            .labels
+            .get("sandbox")
+            .is_some_and(|value| value == "off")
+    };
+    workers.iter().any(is_off)
+}
+
+/// Whether this process has `CAP_SYS_ADMIN`; `None` if the system doesn't tell.
+fn may_mount() -> Option<bool> {
+    const CAP_SYS_ADMIN: u64 = 1 << 21;
+
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let effective = status
+        .lines()
+        .find_map(|line| line.strip_prefix("CapEff:"))?;
+    let effective = u64::from_str_radix(effective.trim(), 16).ok()?;
+    Some(effective & CAP_SYS_ADMIN != 0)
 }
 
 /// The processes that were started, and the deadline of the whole start.

@@ -40,6 +40,24 @@ fn who_asks_a_grid_that_was_stopped_hears_so_at_once() {
 }
 
 #[test]
+fn root_that_may_not_mount_is_warned_that_tasks_have_no_sandbox() {
+    let Some(grid) = Grid::start_sandboxed(Options {
+        workers: 0,
+        ..Options::default()
+    }) else {
+        return;
+    };
+    grid.dev("down", &[]).ok();
+
+    let start = format!(
+        "setpriv --bounding-set=-sys_admin millgrid dev --sandbox --detach --workers 1 --state {:?}",
+        grid.state()
+    );
+    let started = grid.shell(&start).ok();
+    started.complains(&["without a sandbox", "CAP_SYS_ADMIN"]);
+}
+
+#[test]
 fn the_status_names_every_process_and_its_listeners() {
     let grid = Grid::start(Options::default());
     let status = grid.status();
