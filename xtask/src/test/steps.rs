@@ -147,6 +147,8 @@ pub const SOAK: &[TestStep] = &[
             e2e::POSTGRES,
             ("Rscript", "r-cran-rslurm"),
             ("mpicc", "libopenmpi-dev"),
+            ("jlink", "default-jdk-headless"),
+            ("ssh", "openssh-client"),
         ]),
     tests("python", Lane::Foreground, python::soak)
         .with_programs(RELEASE)

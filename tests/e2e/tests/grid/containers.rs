@@ -1,7 +1,7 @@
 //! A worker on the container image's base. `tests/soak/containers.rs` tests the whole image, whose loading would stall the
 //! disks of other tests' grids.
 
-mod podman;
+pub mod podman;
 
 use std::path::PathBuf;
 

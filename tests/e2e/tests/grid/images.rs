@@ -1,6 +1,8 @@
 //! `--image`: tasks in OCI images from layouts and from a registry.
 
+mod comparison;
 pub mod layouts;
+mod probes;
 mod services;
 mod writable;
 
@@ -153,6 +155,11 @@ fn check_starts(grid: &Test) {
 }
 
 #[test]
+fn programs_see_what_they_see_under_podman() {
+    comparison::compare(probes::Extent::Short);
+}
+
+#[test]
 fn a_tag_is_reused_without_its_layers_until_it_moves() {
     let Some(grid) = Grid::start_sandboxed(one_worker()) else {
         return;
@@ -271,20 +278,24 @@ fn a_hostile_image_gains_nothing() {
     };
     let (machine, layout) = worker_with_layout(&grid, "");
     let image = layout.reference();
-    let programs = layout.layer(PROGRAMS);
+    let programs = layout.layer(&PROGRAMS.replace("/bin/cat", "/bin/cat /bin/rm"));
     let links = layout.layer("for name in proc sys dev tmp var etc; do ln -s /bin $name; done");
     layout.image(&[&programs, &links], json!({ "User": "0" }));
     let script = format!(
-        "for file in /dev /sys /etc/hosts /proc/sys/kernel/core_pattern; do test -w $file && exit 1; done
-        for file in /bin/ls /../bin/ls /proc/1/root {}/images $MILLGRID_WORK/../image/upper; do test -e $file && exit 2; done
+        "for file in /sys /proc/1 /proc/sys/kernel/core_pattern $MILLGRID_WORK/..; do test -w $file && exit 1; done
+        for file in /bin/ls /../bin/ls /proc/1/root/bin/ls /proc/1/mem {}/images $MILLGRID_WORK/../image/upper; do
+            test -e $file && exit 2
+        done
+        test /proc/1/exe -ef /bin/sh; test /proc/1/fd/1 -ef /dev/stdout
+        rm /dev/ptmx && exit 3
         echo > /tmp/own; echo > $HOME/own; cat /proc/self/status",
         machine.state().display()
     );
     let status = run(&grid, &image, &[], &script).ok().stdout;
     for line in [
         "Uid:\t0\t",
-        "CapPrm:\t0000000000000000",
-        "CapBnd:\t0000000000000000",
+        "CapPrm:\t0000000000000002",
+        "CapBnd:\t0000000000000002",
         "NoNewPrivs:\t1",
         "Seccomp:\t2",
     ] {
@@ -294,6 +305,9 @@ fn a_hostile_image_gains_nothing() {
     let refused = |words| run(&grid, &image, &[], ":").exits(125).complains(&[words]);
     layout.image(&[&programs, &layout.layer("mknod null c 1 3")], json!({}));
     run(&grid, &image, &[], "test ! -e /null").ok();
+    let pipes = layout.layer("mkdir etc; mkfifo etc/passwd etc/group etc/hostname");
+    layout.image(&[&programs, &pipes], json!({}));
+    run(&grid, &image, &[], "test -f /etc/hostname").ok();
     let changed = layout.layer("touch a");
     let manifest = layout.image(&[&programs, &changed], json!({}));
     for blob in [&changed, &manifest] {

@@ -1,7 +1,7 @@
 //! Workers in containers that are stopped, restricted, short of memory, built by users, or without a grid.
 
 #[path = "../grid/containers/podman.rs"]
-mod podman;
+pub mod podman;
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 

@@ -36,11 +36,23 @@ impl Podman {
             return None;
         }
 
+        Self::beside(Options::default())
+    }
+
+    /// Like [`Self::start`], for workers with a sandbox. The caller checks that podman and sandboxes are available.
+    pub fn beside_sandboxes() -> Option<Self> {
+        Self::beside(Options {
+            sandbox: true,
+            ..Options::default()
+        })
+    }
+
+    fn beside(options: Options) -> Option<Self> {
         let network = Network::of(&["grid"])?;
         network.enter("grid");
         let grid = Grid::start(Options {
             workers: 0,
-            ..Options::default()
+            ..options
         });
         let token = grid.json(&[
             "token", "create", "--role", "worker", "--pool", "boxes", "--uses", "20",

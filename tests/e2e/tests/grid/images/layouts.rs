@@ -17,6 +17,7 @@ pub const CREDENTIALS: &str = "ann:hunter2";
 /// The same credentials, hashed with bcrypt.
 const HTPASSWD: &str = "ann:$2y$04$abcdefghijklmnopqrstuuV3duMsC0HpUex6N9qapiuOHHWkwRXVm";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") {
     "arm64"
 } else {
@@ -52,15 +53,40 @@ impl Layout {
         self.add("application/vnd.oci.image.layer.v1.tar+gzip")
     }
 
+    /// Like [`Self::layer`], but uncompressed and with extended attributes.
+    pub fn plain_layer(&self, script: &str) -> Value {
+        let folder = tempfile::tempdir().unwrap();
+        shell(folder.path(), script);
+        shell(
+            &self.0,
+            &format!("tar -cf new --xattrs -C {:?} .", folder.path()),
+        );
+        self.add("application/vnd.oci.image.layer.v1.tar")
+    }
+
+    /// Makes `v1` the layout's only image. Podman checks the digests of the unpacked layers, so they must be plain.
+    pub fn image_for_podman(&self, layers: &[Value], config: Value) {
+        let digests: Vec<&Value> = layers.iter().map(|layer| &layer["digest"]).collect();
+        let config = json!({
+            "os": "linux", "architecture": ARCHITECTURE, "config": config,
+            "rootfs": { "type": "layers", "diff_ids": digests },
+        });
+        let config = self.document(CONFIG, config);
+        let mut manifest = self.document(
+            MANIFEST,
+            json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers }),
+        );
+
+        manifest["annotations"] = json!({ "org.opencontainers.image.ref.name": "v1" });
+        let index = json!({ "schemaVersion": 2, "manifests": [manifest] });
+        fs::write(self.0.join("index.json"), index.to_string()).unwrap();
+    }
+
     /// Makes the layout's image `v1`, listed behind one for another machine; returns its descriptor.
     pub fn image(&self, layers: &[&Value], config: Value) -> Value {
-        let document = |kind, content: Value| {
-            fs::write(self.0.join("new"), content.to_string()).unwrap();
-            self.add(kind)
-        };
         let config = json!({ "os": "linux", "architecture": ARCHITECTURE, "config": config });
-        let config = document("application/vnd.oci.image.config.v1+json", config);
-        let manifest = document(
+        let config = self.document(CONFIG, config);
+        let manifest = self.document(
             MANIFEST,
             json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers }),
         );
@@ -82,6 +108,11 @@ impl Layout {
         self.0
             .join("blobs")
             .join(e2e::text(descriptor, "digest").replace(':', "/"))
+    }
+
+    fn document(&self, kind: &str, content: Value) -> Value {
+        fs::write(self.0.join("new"), content.to_string()).unwrap();
+        self.add(kind)
     }
 
     fn add(&self, kind: &str) -> Value {
