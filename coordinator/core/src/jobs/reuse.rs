@@ -83,6 +83,7 @@ fn fit_manifest(state: &State, manifest: &mut Manifest) {
 
     if !state.has(Feature::AttemptResults) {
         manifest.unwritten_count = 0;
+        manifest.unchanged_input_count = 0;
     }
     if !state.has(Feature::CompleteOutputs) {
         manifest.not_reused.clear();

@@ -274,9 +274,10 @@ impl State {
                     let more = if task.detail.is_empty() { "" } else { "; " };
                     task.detail = format!("not reused: {why}{more}{}", task.detail);
                 }
-                if let Some(count @ 1..) = outputs.map(|outputs| outputs.manifest.unwritten_count) {
+                let remarks = outputs.map(|outputs| remarks_on_staged_files(&outputs.manifest));
+                for remark in remarks.unwrap_or_default() {
                     let more = if task.detail.is_empty() { "" } else { "; " };
-                    task.detail += &format!("{more}{}", describe_unwritten(count));
+                    task.detail += &format!("{more}{remark}");
                 }
                 task.reused_job_id = outputs.map_or(0, |outputs| outputs.manifest.reused_job_id);
                 task.worker = attempt.worker;
@@ -388,9 +389,22 @@ impl State {
     }
 }
 
-fn describe_unwritten(count: u32) -> String {
-    let plural = if count == 1 { "" } else { "s" };
-    format!("left out {count} shipped or staged file{plural} that it didn't write")
+/// Says how many files matched an output although the task didn't write them, and what became of them.
+fn remarks_on_staged_files(manifest: &Manifest) -> Vec<String> {
+    let of_inputs = match manifest.unchanged_input_count {
+        0 => None,
+        1 => Some("1 of its outputs is an unchanged input".to_owned()),
+        count => Some(format!("{count} of its outputs are unchanged inputs")),
+    };
+    let of_project = match manifest.unwritten_count {
+        0 => None,
+        1 => Some("left out 1 shipped file that it didn't write".to_owned()),
+        count => Some(format!(
+            "left out {count} shipped files that it didn't write"
+        )),
+    };
+
+    of_inputs.into_iter().chain(of_project).collect()
 }
 
 /// The ordinals of all spans from `from` on, ascending even if the spans interleave.

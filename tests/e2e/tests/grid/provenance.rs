@@ -97,7 +97,19 @@ fn a_fetch_names_and_replaces_another_job_and_only_written_files_are_results() {
 
     shell("millgrid run --ship code --out res/old -- true")
         .exits(125)
-        .complains(&["the task didn't write them"]);
+        .complains(&["the task didn't write them", "`--in`"]);
+
+    // Inputs pass through, also one that takes the place of a shipped file.
+    let copied = shell(&format!(
+        "millgrid run --ship code --in code/res/old:res/old --in job:{first}.0/res/new:res/new --out res/ --fetch copy -- true
+         cat copy/res/*; millgrid show last.0"
+    ));
+    let copied = copied.ok().stdout;
+    assert!(copied.starts_with("1\nold\n"), "{copied}");
+    assert!(
+        copied.contains("2 of its outputs are unchanged inputs"),
+        "{copied}"
+    );
 
     let started = grid.file("origin-started");
     let script = format!(

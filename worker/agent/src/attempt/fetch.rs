@@ -9,7 +9,7 @@ use std::{
 
 use proto::{
     archives::PROJECT_PATH,
-    v1::{Cause, Input, Output},
+    v1::{Cause, Input},
 };
 use tokio::sync::mpsc;
 use worker_core::{AttemptError, Key, Task};
@@ -30,7 +30,10 @@ use crate::{
     image::ImageRequest,
     node::Place,
     session::{blobs::Blobs, connection::Coordinators},
-    stage::{ResolvedInput, ResolvedOutput, Stage, StageFailure, staged_files::FilledDirectory},
+    stage::{
+        ResolvedInput, ResolvedOutput, Stage, StageFailure,
+        staged_files::{FilledDirectory, ProjectFiles},
+    },
 };
 
 /// An attempt whose directory is made, and the sources of all that it still needs.
@@ -83,9 +86,15 @@ impl Fetch {
     async fn complete(&self, work: &Path, mut ready: Ready) -> Result<Ready, AttemptError> {
         let key = self.task.key;
         let spec = self.plan.spec();
+        let outputs: Vec<ResolvedOutput> = ready
+            .outputs
+            .iter()
+            .map(|output| ResolvedOutput::new(output, spec.current_staging))
+            .collect();
 
         // Where paths collide, later files replace earlier ones.
-        self.place_shipped_files(work, ready.launch.fork_server.as_ref())
+        let project = self.place_project(work, &outputs).await?;
+        self.place_local_files(work, ready.launch.fork_server.as_ref())
             .await?;
         let wanted_inputs = self.place_own_inputs(work).await?;
         let inputs = job_outputs::resolve(&self.grid, &self.stage, key, wanted_inputs).await?;
@@ -123,12 +132,16 @@ impl Fetch {
             ready.place = Some(Box::new(place));
         }
 
-        self.note_staged_files(&ready.outputs).await?;
+        self.note_staged_files(outputs, project).await?;
         Ok(ready)
     }
 
     /// Notes the files that match an output already, so that they aren't taken for the task's.
-    async fn note_staged_files(&self, outputs: &[Output]) -> Result<(), AttemptError> {
+    async fn note_staged_files(
+        &self,
+        outputs: Vec<ResolvedOutput>,
+        project: ProjectFiles,
+    ) -> Result<(), AttemptError> {
         let spec = self.plan.spec();
         let may_resume = self.task.key.attempt > 1;
         let checkpoint = spec.checkpoint.as_ref().filter(|_| may_resume);
@@ -136,19 +149,37 @@ impl Fetch {
         let filled = FilledDirectory {
             directory: self.paths.directory.clone(),
             user: self.paths.task_user.as_ref().map_or(0, |user| user.user()),
-            outputs: outputs
-                .iter()
-                .map(|output| ResolvedOutput::new(output, spec.current_staging))
-                .collect(),
+            outputs,
+            project,
             resumed: checkpoint.map(|checkpoint| PathBuf::from(&checkpoint.path)),
         };
         let noted = filled.note_staged_files().await;
         noted.map_err(|error| system("note the task's staged files", &error))
     }
 
-    /// Places the files that came with the job: the project, local files, and then other archives. The files of its fork
-    /// server also go into the state directory.
-    async fn place_shipped_files(
+    /// Unpacks the job's project, if it has one, and returns those of its files that may match an output.
+    async fn place_project(
+        &self,
+        work: &Path,
+        outputs: &[ResolvedOutput],
+    ) -> Result<ProjectFiles, AttemptError> {
+        let Some(project) = self.plan.spec().project() else {
+            return Ok(ProjectFiles::default());
+        };
+
+        let grid_prefix = &self.paths.session_record.grid_prefix;
+        self.stage
+            .unpack(work, project, grid_prefix, &self.task.job.owner)
+            .await
+            .map_err(stage_in_error)?;
+
+        let found = ProjectFiles::find(work, outputs).await;
+        found.map_err(|error| system("list the project's files", &error))
+    }
+
+    /// Places the job's local files, and then its archives other than the project. The files of its fork server also go
+    /// into the state directory.
+    async fn place_local_files(
         &self,
         work: &Path,
         server: Option<&ForkServer>,
@@ -159,13 +190,6 @@ impl Fetch {
 
         if let Some(server) = server {
             server.settle(&self.state_dir, &self.blobs).await?;
-        }
-
-        if let Some(project) = spec.project() {
-            self.stage
-                .unpack(work, project, grid_prefix, owner)
-                .await
-                .map_err(stage_in_error)?;
         }
 
         for file in &spec.files {

@@ -32,7 +32,7 @@ pub struct EarlierUploads {
     /// For a node other than node 0: its start. Files that were staged before it are left out, since they could replace what
     /// node 0 has made of them.
     pub node_start: Option<StartTime>,
-    /// The shipped and staged files, which are left out unless the task has changed them.
+    /// The shipped and staged files that matched an output before the start.
     pub staged: StagedFiles,
     /// The owner's quota in the grid's place. Outputs that exceed it on their own are refused.
     pub quota_bytes: Option<u64>,
@@ -65,6 +65,7 @@ impl Stage {
         let Selection {
             files: selected,
             unwritten_count,
+            unchanged_input_count,
         } = select_files(
             directory.to_owned(),
             user,
@@ -122,6 +123,7 @@ impl Stage {
         }
         stored.map(|manifest| v1::Manifest {
             unwritten_count,
+            unchanged_input_count,
             ..manifest
         })
     }
@@ -226,8 +228,10 @@ fn leaves_nothing(
 /// The files to upload.
 struct Selection {
     files: Vec<Selected>,
-    /// The number of files that match an output too, but weren't written by the task.
+    /// The number of the project's files that match an output too, but weren't written by the task.
     unwritten_count: u32,
+    /// The number of `files` that are inputs, as they were staged.
+    unchanged_input_count: u32,
 }
 
 /// Finds the files to upload, on a blocking thread and as the task's user. See [`EarlierUploads::node_start`].
@@ -241,13 +245,16 @@ async fn select_files(
     let walk = tokio::task::spawn_blocking(move || {
         let _rights = rights_of(user)?;
         let mut selected = select::select(&directory, &outputs)?;
-        let unwritten_count = staged.leave_out(&directory, &outputs, &mut selected)?;
+        let unwritten_count = staged.leave_out_project(&directory, &outputs, &mut selected)?;
         if let Some(start) = node_start {
             selected.retain(|file| !was_staged(&directory.join(&file.path), start));
         }
+        let unchanged_input_count = staged.count_inputs(&directory, &selected);
+
         Ok::<_, StageFailure>(Selection {
             files: selected,
             unwritten_count: unwritten_count as u32,
+            unchanged_input_count: unchanged_input_count as u32,
         })
     });
     walk.await

@@ -1,14 +1,19 @@
-//! The shipped and staged files that match an output. Unless the task changes one, it is not among its outputs.
+//! The files that match an output before the task starts. Unless the task changes it, a file of the shipped project is
+//! not among its outputs, and an input is published but counted.
 //!
 //! A file's time alone can't tell, because a task may make an output by moving or linking a staged file, or its directory.
 //! The files are therefore noted by path before the start, in the attempt's directory, where a restarted agent finds them.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
+    fs::Metadata,
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
+
+use tokio::task::spawn_blocking;
+use walkdir::WalkDir;
 
 use super::{
     ResolvedOutput, StageFailure,
@@ -16,15 +21,37 @@ use super::{
 };
 use crate::{attempt::cleanup::WORK, files, isolation::task_user::Rights};
 
-/// The file with the fingerprints, beside the working directory.
+/// The file with the entries, beside the working directory. An entry is an [`Origin`] and a fingerprint.
 const NOTE: &str = "staged";
 const FINGERPRINT_BYTES: usize = 16;
-/// The most bytes of that file that are read: those of a million fingerprints.
-const MAX_NOTE_BYTES: u64 = 16 << 20;
+const ENTRY_BYTES: usize = 1 + FINGERPRINT_BYTES;
+/// The most bytes of that file that are read: those of a million entries.
+const MAX_NOTE_BYTES: u64 = (ENTRY_BYTES as u64) << 20;
 
-/// Fingerprints of the files that matched an output before the task started.
+type Fingerprint = [u8; FINGERPRINT_BYTES];
+
+/// The files that matched an output before the task started.
 #[derive(Debug, Default)]
-pub struct StagedFiles(BTreeSet<[u8; FINGERPRINT_BYTES]>);
+pub struct StagedFiles(BTreeMap<Fingerprint, Origin>);
+
+/// The way in which a file got into the working directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Project = 0,
+    Input = 1,
+}
+
+/// The files of a shipped project. An input that takes the path of one is another file.
+#[derive(Default)]
+pub struct ProjectFiles(BTreeSet<FileIdentity>);
+
+/// The facts of a file that stay when it changes its owner. The time counts because a file system reuses inodes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FileIdentity {
+    inode: u64,
+    modified_seconds: i64,
+    modified_nanoseconds: i64,
+}
 
 /// An attempt whose working directory is filled, and whose task is about to start.
 pub struct FilledDirectory {
@@ -34,21 +61,51 @@ pub struct FilledDirectory {
     pub user: u32,
     /// The task's outputs.
     pub outputs: Vec<ResolvedOutput>,
-    /// A checkpoint directory that earlier attempts may have filled. Its files are the task's own work.
+    /// The files that came with the project.
+    pub project: ProjectFiles,
+    /// A checkpoint directory that earlier attempts may have filled. The files that it got from them are the task's own work.
     pub resumed: Option<PathBuf>,
+}
+
+impl ProjectFiles {
+    /// Finds the files in a working directory that holds nothing but the project, unless none can match an output.
+    pub async fn find(work: &Path, outputs: &[ResolvedOutput]) -> io::Result<Self> {
+        if select::leaves_nothing(work, &as_optional(outputs)) {
+            return Ok(Self::default());
+        }
+
+        let walk = WalkDir::new(work);
+        spawn_blocking(move || Self::of_walk(walk)).await?
+    }
+
+    fn of_walk(walk: WalkDir) -> io::Result<Self> {
+        let mut identities = BTreeSet::new();
+        for entry in walk {
+            identities.insert(FileIdentity::of(&entry?.metadata()?));
+        }
+        Ok(Self(identities))
+    }
+}
+
+impl FileIdentity {
+    fn of(metadata: &Metadata) -> Self {
+        Self {
+            inode: metadata.ino(),
+            modified_seconds: metadata.mtime(),
+            modified_nanoseconds: metadata.mtime_nsec(),
+        }
+    }
 }
 
 impl FilledDirectory {
     /// Notes the staged files, if there are any. Nothing but the task may change the working directory afterwards.
     pub async fn note_staged_files(mut self) -> io::Result<()> {
-        for output in &mut self.outputs {
-            output.optional = true;
-        }
+        self.outputs = as_optional(&self.outputs);
         if self.outputs.is_empty() || self.is_without_matches()? {
             return Ok(());
         }
 
-        let has_any = tokio::task::spawn_blocking(move || self.write_note()).await??;
+        let has_any = spawn_blocking(move || self.write_note()).await??;
         if has_any {
             // A change within the same tick of the file system's clock would go unnoticed.
             files::next_tick().await;
@@ -64,37 +121,45 @@ impl FilledDirectory {
 
     /// Returns whether there was anything to note.
     fn write_note(&self) -> io::Result<bool> {
-        let fingerprints = self.fingerprints()?;
-        if fingerprints.is_empty() {
+        let entries = self.entries()?;
+        if entries.is_empty() {
             return Ok(false);
         }
 
-        files::write(&self.directory.join(NOTE), &fingerprints, 0o600)?;
+        files::write(&self.directory.join(NOTE), &entries, 0o600)?;
         Ok(true)
     }
 
-    fn fingerprints(&self) -> io::Result<Vec<u8>> {
+    fn entries(&self) -> io::Result<Vec<u8>> {
         let _rights = Rights::of(self.user)?;
         let work = self.directory.join(WORK);
 
-        let mut fingerprints = Vec::new();
+        let mut entries = Vec::new();
         for output in self.outputs.chunks(1) {
             // The task may yet remove what makes the selection fail. If it doesn't, the upload reports that.
             for file in select::select(&work, output).unwrap_or_default() {
-                if !self.is_resumed(&file) {
-                    fingerprints.extend(fingerprint(&work, &file.path).into_iter().flatten());
+                if let Ok(metadata) = work.join(&file.path).metadata()
+                    && let Some(origin) = self.origin_of(&file.path, &metadata)
+                {
+                    entries.push(origin as u8);
+                    entries.extend(fingerprint(&file.path, &metadata));
                 }
             }
         }
-        Ok(fingerprints)
+        Ok(entries)
     }
 
-    fn is_resumed(&self, file: &Selected) -> bool {
-        let Some(resumed) = &self.resumed else {
-            return false;
-        };
-        let resumed = resumed.strip_prefix(".").unwrap_or(resumed);
-        Path::new(&file.path).starts_with(resumed)
+    /// `None` for a file that an earlier attempt has saved.
+    fn origin_of(&self, path: &str, metadata: &Metadata) -> Option<Origin> {
+        if self.project.0.contains(&FileIdentity::of(metadata)) {
+            return Some(Origin::Project);
+        }
+
+        let is_resumed = self.resumed.as_ref().is_some_and(|resumed| {
+            let resumed = resumed.strip_prefix(".").unwrap_or(resumed);
+            Path::new(path).starts_with(resumed)
+        });
+        (!is_resumed).then_some(Origin::Input)
     }
 }
 
@@ -106,59 +171,82 @@ impl StagedFiles {
             read => read?,
         };
 
-        let (fingerprints, _) = note.as_chunks::<FINGERPRINT_BYTES>();
-        Ok(Self(fingerprints.iter().copied().collect()))
+        let mut origins = BTreeMap::new();
+        let (entries, _) = note.as_chunks::<ENTRY_BYTES>();
+        for &[origin, fingerprint @ ..] in entries {
+            if origin == Origin::Project as u8 {
+                origins.insert(fingerprint, Origin::Project);
+            } else {
+                origins.insert(fingerprint, Origin::Input);
+            }
+        }
+        Ok(Self(origins))
     }
 
-    /// Takes the files that the task hasn't changed out of `selected`, and returns their number. Fails if that leaves a
-    /// required output without any file.
-    pub(super) fn leave_out(
+    /// Takes the project's files that the task hasn't changed out of `selected`, and returns their number. Fails if that
+    /// leaves a required output without any file.
+    pub(super) fn leave_out_project(
         &self,
         work: &Path,
         outputs: &[ResolvedOutput],
         selected: &mut Vec<Selected>,
     ) -> Result<usize, StageFailure> {
-        if self.0.is_empty() {
+        let is_unwritten = |file: &mut Selected| self.is_unchanged(work, file, Origin::Project);
+        let unwritten: Vec<Selected> = selected.extract_if(.., is_unwritten).collect();
+        if unwritten.is_empty() {
             return Ok(0);
         }
-
-        let is_unwritten = |file: &mut Selected| {
-            fingerprint(work, &file.path).is_some_and(|found| self.0.contains(&found))
-        };
-        let unwritten: Vec<Selected> = selected.extract_if(.., is_unwritten).collect();
 
         for output in outputs.iter().filter(|output| !output.optional) {
             let glob = output.parse_glob()?;
             let is_match = |file: &Selected| glob.names(Path::new(&file.path));
             if unwritten.iter().any(is_match) && !selected.iter().any(is_match) {
-                let what = "only shipped or staged files match this output, and the task didn't write them; \
-                            to publish such a file, stage it elsewhere and copy it";
+                let what = "only files of the shipped project match this output, and the task didn't write them; \
+                            to publish them as they are, name them with `--in` too, or `touch` them in the task";
                 return Err(StageFailure::permanent(&output.glob, what));
             }
         }
         Ok(unwritten.len())
     }
+
+    /// The number of these files that are inputs, and that the task hasn't changed.
+    pub(super) fn count_inputs(&self, work: &Path, selected: &[Selected]) -> usize {
+        let is_input = |file: &&Selected| self.is_unchanged(work, file, Origin::Input);
+        selected.iter().filter(is_input).count()
+    }
+
+    fn is_unchanged(&self, work: &Path, file: &Selected, origin: Origin) -> bool {
+        if self.0.is_empty() {
+            return false;
+        }
+
+        let found = work.join(&file.path).metadata();
+        found.is_ok_and(|metadata| self.0.get(&fingerprint(&file.path, &metadata)) == Some(&origin))
+    }
+}
+
+/// Before the start, no output has to match.
+fn as_optional(outputs: &[ResolvedOutput]) -> Vec<ResolvedOutput> {
+    let optional = |output: &ResolvedOutput| ResolvedOutput {
+        optional: true,
+        ..output.clone()
+    };
+    outputs.iter().map(optional).collect()
 }
 
 /// A hash that changes when the file at this path is written, touched or replaced.
-fn fingerprint(work: &Path, path: &str) -> Option<[u8; FINGERPRINT_BYTES]> {
-    let file = work.join(path).metadata().ok()?;
+fn fingerprint(path: &str, metadata: &Metadata) -> Fingerprint {
     // A cached input is read-only, and its ctime changes when another task links it or the cache drops it.
-    let (seconds, nanoseconds) = if file.permissions().readonly() {
-        (file.mtime(), file.mtime_nsec())
+    let (seconds, nanoseconds) = if metadata.permissions().readonly() {
+        (metadata.mtime(), metadata.mtime_nsec())
     } else {
-        (file.ctime(), file.ctime_nsec())
+        (metadata.ctime(), metadata.ctime_nsec())
     };
-    let facts = format!(
-        "{} {} {seconds} {nanoseconds} {path}",
-        file.ino(),
-        file.len()
-    );
+    let inode = metadata.ino();
+    let size = metadata.len();
 
-    blake3::hash(facts.as_bytes())
-        .as_bytes()
-        .first_chunk()
-        .copied()
+    let hash = blake3::hash(format!("{inode} {size} {seconds} {nanoseconds} {path}").as_bytes());
+    std::array::from_fn(|position| hash.as_bytes()[position])
 }
 
 #[cfg(test)]
@@ -169,14 +257,18 @@ mod tests {
 
     use super::*;
 
-    /// The files that count as outputs after `task` has run among staged files, or the failure.
+    fn stage(work: &Path, paths: &[&str]) {
+        for path in paths.iter().map(|path| work.join(path)) {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            let _ = fs::remove_file(&path);
+            fs::write(path, "staged").unwrap();
+        }
+    }
+
+    /// The outputs and the number of unchanged inputs among them after `task` has run, or the failure.
     async fn outputs_after(glob: &str, task: fn(&Path)) -> String {
         let directory = tempfile::tempdir().unwrap();
         let work = directory.path().join(WORK);
-        for path in ["res/old", "res/edited", "in/data", "ckpt/model"] {
-            fs::create_dir_all(work.join(path).parent().unwrap()).unwrap();
-            fs::write(work.join(path), "staged").unwrap();
-        }
         let outputs = vec![ResolvedOutput {
             glob: glob.into(),
             prefix: "s3://b/".into(),
@@ -184,10 +276,18 @@ mod tests {
             current_staging: true,
             to_grid: true,
         }];
+
+        let shipped = ["res/old", "res/edited", "lib/code", "in/both", "ckpt/old"];
+        stage(&work, &shipped);
+        let project = ProjectFiles::find(&work, &outputs).await.unwrap();
+        files::next_tick().await;
+        stage(&work, &["in/both", "in/data", "ckpt/model"]);
+
         let filled = FilledDirectory {
             directory: directory.path().to_owned(),
             user: 0,
             outputs: outputs.clone(),
+            project,
             resumed: Some("./ckpt".into()),
         };
         filled.note_staged_files().await.unwrap();
@@ -196,26 +296,36 @@ mod tests {
 
         let mut selected = select::select(&work, &outputs).unwrap();
         let staged = StagedFiles::read(directory.path()).unwrap();
-        match staged.leave_out(&work, &outputs, &mut selected) {
-            Ok(_) => Vec::from_iter(selected.into_iter().map(|file| file.path)).join(" "),
-            Err(failure) => failure.detail,
+        if let Err(failure) = staged.leave_out_project(&work, &outputs, &mut selected) {
+            return failure.detail;
         }
+        let inputs = staged.count_inputs(&work, &selected);
+        let paths = Vec::from_iter(selected.into_iter().map(|file| file.path));
+        format!("{} ({inputs})", paths.join(" "))
     }
 
     #[tokio::test]
-    async fn a_staged_file_is_an_output_only_if_the_task_wrote_moved_or_linked_it() {
+    async fn a_shipped_file_is_an_output_only_if_the_task_wrote_moved_or_linked_it() {
         let rewrite = |work: &Path| fs::write(work.join("res/edited"), "staged").unwrap();
-        assert_eq!(outputs_after("res/", rewrite).await, "res/edited");
+        assert_eq!(outputs_after("res/", rewrite).await, "res/edited (0)");
 
-        let rename = |work: &Path| fs::rename(work.join("in"), work.join("res/in")).unwrap();
-        assert_eq!(outputs_after("res/", rename).await, "res/in/data");
+        let rename = |work: &Path| fs::rename(work.join("lib"), work.join("res/lib")).unwrap();
+        assert_eq!(outputs_after("res/", rename).await, "res/lib/code (0)");
 
         let link = |work: &Path| symlink("old", work.join("res/link")).unwrap();
-        assert_eq!(outputs_after("res/", link).await, "res/link");
+        assert_eq!(outputs_after("res/", link).await, "res/link (0)");
 
-        assert_eq!(outputs_after("**", |_| {}).await, "ckpt/model");
+        assert_eq!(outputs_after("ckpt/", |_| {}).await, "ckpt/model (0)");
 
         let refused = outputs_after("res/old", |_| {}).await;
-        assert!(refused.starts_with("res/old: only shipped"), "{refused}");
+        assert!(refused.starts_with("res/old: only files of"), "{refused}");
+    }
+
+    #[tokio::test]
+    async fn an_input_is_an_output_even_in_place_of_a_shipped_file() {
+        assert_eq!(outputs_after("in/", |_| {}).await, "in/both in/data (2)");
+
+        let rewrite = |work: &Path| fs::write(work.join("in/data"), "edited").unwrap();
+        assert_eq!(outputs_after("in/", rewrite).await, "in/both in/data (1)");
     }
 }
