@@ -18,7 +18,7 @@ use crate::{
     outage::Limit,
     recent::Recent,
     session::{
-        connection::{Coordinators, request_of},
+        connection::{Coordinators, RefusedError, request_of},
         session_record::SessionRecord,
     },
     stage::{ResolvedOutput, Stage, StageFailure},
@@ -128,16 +128,44 @@ impl Destinations {
             .ok()
     }
 
+    /// Like [`Self::quota`], but waits while the coordinators are away, and fails if they stay away.
+    pub async fn wait_for_quota(
+        &self,
+        key: Key,
+        owner: &str,
+    ) -> Result<Option<ResultQuota>, StageFailure> {
+        if let Some(quota) = self.quota(key, owner).await {
+            return Ok(Some(quota));
+        }
+
+        let error = match Box::pin(self.call_for_quota(key)).await {
+            Ok(quota) => return Ok(Some(quota)),
+            Err(refused) => refused.failure("the quota of results"),
+        };
+        if !error.retryable {
+            return Ok(None);
+        }
+        Err(StageFailure {
+            detail: error.detail,
+            retryable: true,
+        })
+    }
+
     async fn ask_quota(&self, key: Key) -> Option<ResultQuota> {
+        let call = Box::pin(self.call_for_quota(key));
+        timeout(QUOTA_TIMEOUT, Limit::none().apply(call))
+            .await
+            .ok()?
+            .ok()
+    }
+
+    async fn call_for_quota(&self, key: Key) -> Result<ResultQuota, RefusedError> {
         let call = self.grid.call(|channel| async move {
             JobServiceClient::new(channel)
                 .get_result_quota(request_of(key, GetResultQuotaRequest {}))
                 .await
         });
-        timeout(QUOTA_TIMEOUT, Limit::none().apply(Box::pin(call)))
-            .await
-            .ok()?
-            .ok()
+        call.await
     }
 
     async fn probe(

@@ -76,7 +76,7 @@ impl EarlierOutputs {
             .stage
             .for_owner(&self.grid, &self.session_record, self.key)
             .await?;
-        let quota = self.destinations.quota(self.key, &self.owner);
+        let quota = self.destinations.wait_for_quota(self.key, &self.owner);
         Box::pin(stage.keep_superseded(&self.attempt, manifest, quota)).await
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! S3 makes the copies, before the later attempt's end is reported. A copy is named after one version of its object, so
 //! a fenced attempt that makes one does no harm.
+//!
+//! *Invariant*: an outage never costs a copy. Every request waits through [`crate::outage`], and if that gives up, the later
+//! attempt fails like one whose upload has.
 
 use aws_sdk_s3::{Client, operation::head_object::HeadObjectOutput, types::ChecksumType};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -45,13 +48,13 @@ impl Stage {
     ///
     /// # Errors
     ///
-    /// When S3 is away, so that a result in the grid's place would be lost. An output with a destination of its own is
-    /// copied only within the limits of a failed attempt's files, and never makes this fail.
+    /// When S3 or the source of `quota` is away for longer than the outage timeout. A copy that S3 refuses is left out,
+    /// because no other attempt would fare better.
     pub async fn keep_superseded(
         &self,
         attempt: &LaterAttempt,
         manifest: &Manifest,
-        quota: impl Future<Output = Option<ResultQuota>>,
+        quota: impl Future<Output = Result<Option<ResultQuota>, StageFailure>>,
     ) -> Result<(), StageFailure> {
         let mut entries = self.load_manifest(manifest, &attempt.grid_prefix).await?;
         // An entry without an upload is a reused object that stays as it is.
@@ -63,8 +66,7 @@ impl Stage {
             let results = entries.extract_if(.., is_result).collect();
             self.keep_results(attempt, results, prefix).await?;
         }
-        self.keep_others(attempt, entries, quota).await;
-        Ok(())
+        self.keep_others(attempt, entries, quota).await
     }
 
     async fn keep_results(
@@ -81,14 +83,7 @@ impl Stage {
             let target = earlier.copy_below(prefix)?;
             let job = Some(attempt.labels.job);
             let writer = self.for_object(Use::Write, &target, job, &attempt.grid_prefix)?;
-            match writer.copy_earlier(&earlier, target, &attempt.labels).await {
-                // No other attempt would fare better, and the task must be able to succeed.
-                Err(failure) if !failure.retryable => {
-                    tracing::warn!(%failure, "cannot keep a superseded result");
-                    Ok(())
-                }
-                copied => copied,
-            }
+            writer.keep_copy(&earlier, target, &attempt.labels).await
         };
 
         stream::iter(entries)
@@ -98,27 +93,32 @@ impl Stage {
             .await
     }
 
-    /// Copies into the grid's own prefix, so the worker's own credentials must be able to read the objects.
+    /// Copies outputs with a destination of their own, within the limits of a failed attempt's files. They go into the
+    /// grid's own prefix, so the worker's own credentials must be able to read them.
     async fn keep_others(
         &self,
         attempt: &LaterAttempt,
         mut entries: Vec<ManifestEntry>,
-        quota: impl Future<Output = Option<ResultQuota>>,
-    ) {
+        quota: impl Future<Output = Result<Option<ResultQuota>, StageFailure>>,
+    ) -> Result<(), StageFailure> {
+        if attempt.grid_prefix.is_empty() {
+            return Ok(());
+        }
+
         entries.truncate(FAILED_FILES);
-        let found: Vec<_> = stream::iter(entries)
+        let found: Vec<Option<EarlierObject>> = stream::iter(entries)
             .map(|entry| self.earlier_object(attempt, entry))
             .buffered(MAX_REQUESTS)
-            .collect()
-            .await;
-        let mut objects: Vec<EarlierObject> = found.into_iter().flatten().flatten().collect();
-        if objects.is_empty() || attempt.grid_prefix.is_empty() {
-            return;
+            .try_collect()
+            .await?;
+        let mut objects: Vec<EarlierObject> = found.into_iter().flatten().collect();
+        if objects.is_empty() {
+            return Ok(());
         }
 
         // Without a quota nothing is kept: an older grid would never delete it.
-        let Some(quota) = quota.await else {
-            return;
+        let Some(quota) = quota.await? else {
+            return Ok(());
         };
         let free_bytes = quota.limit_bytes.saturating_sub(quota.failed_bytes);
         let mut space = free_bytes.min(FAILED_BYTES);
@@ -130,16 +130,14 @@ impl Stage {
 
         let worker = &self.as_worker();
         let keep = |earlier: EarlierObject| async move {
-            let Ok(target) = earlier.copy_below(&attempt.failed_prefix) else {
-                return;
-            };
-            if let Err(failure) = worker.copy_earlier(&earlier, target, &attempt.labels).await {
-                tracing::info!(%failure, "cannot keep a superseded output");
-            }
+            let target = earlier.copy_below(&attempt.failed_prefix)?;
+            worker.keep_copy(&earlier, target, &attempt.labels).await
         };
         stream::iter(objects)
-            .for_each_concurrent(MAX_TRANSFERS, keep)
-            .await;
+            .map(keep)
+            .buffer_unordered(MAX_TRANSFERS)
+            .try_collect()
+            .await
     }
 
     /// The object at an entry's key, if the owner may read it and an earlier attempt of the same task has published it.
@@ -166,6 +164,22 @@ impl Stage {
             etag: head.e_tag().unwrap_or_default().to_owned(),
             executable: is_executable(head.metadata()),
         }))
+    }
+
+    /// Copies an object, unless S3 refuses that for good.
+    async fn keep_copy(
+        &self,
+        earlier: &EarlierObject,
+        target: ObjectUrl,
+        labels: &UploadLabels,
+    ) -> Result<(), StageFailure> {
+        match self.copy_earlier(earlier, target, labels).await {
+            Err(failure) if !failure.retryable => {
+                tracing::warn!(%failure, "cannot keep a superseded output");
+                Ok(())
+            }
+            copied => copied,
+        }
     }
 
     /// Makes a copy appear. The object's checksum isn't known here, but each part is copied only if its ETag still matches.

@@ -149,13 +149,42 @@ async fn an_object_is_copied_before_a_later_attempt_of_its_task_overwrites_it() 
             limit_bytes: free_bytes,
             ..ResultQuota::default()
         };
-        ann.keep_superseded(&attempt, &manifest, ready(Some(quota)))
+        ann.keep_superseded(&attempt, &manifest, ready(Ok(Some(quota))))
             .await
             .unwrap();
 
         let of_result = copy(&place, &format!("{place}3/res/a"), &etags[0]);
         let of_own = copy(&failed, "s3://dev/ann/a", &etags[1]);
         assert_eq!([of_result.as_deref(), of_own.as_deref()], expected);
+    }
+}
+
+#[tokio::test]
+async fn an_outage_delays_a_later_attempt_and_never_lets_it_overwrite_without_a_copy() {
+    let directory = tempfile::tempdir().unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    drop(listener);
+    let away = stage(&format!("http://{address}"), directory.path().into());
+    let attempt = LaterAttempt {
+        labels: labels(2),
+        results_prefix: Some(format!("{PREFIX}results/ann/c/7/")),
+        failed_prefix: format!("{PREFIX}failed/ann/c/7/"),
+        grid_prefix: PREFIX.into(),
+    };
+
+    for key in [".grid/results/ann/c/7/3/a", "own/a"] {
+        let entry = proto::v1::ManifestEntry {
+            bucket: "dev".into(),
+            key: key.into(),
+            upload_id: "begun".into(),
+            ..Default::default()
+        };
+        let manifest = Manifest {
+            entries: vec![entry],
+            ..Manifest::default()
+        };
+        fails_after_waiting(away.keep_superseded(&attempt, &manifest, ready(Ok(None)))).await;
     }
 }
 
