@@ -181,6 +181,34 @@ fn a_retry_puts_the_tasks_out_of_date_that_read_its_result_directly_or_not() {
 }
 
 #[test]
+fn a_retry_withdraws_a_result_even_if_its_task_never_starts_again() {
+    let mut flow = Flow::new();
+    flow.run(1, &[]);
+    flow.run(2, &["job:1.{index}/n"]);
+
+    // The retry needs the whole worker, on which job 3 runs.
+    flow.submit(&[]);
+    let retry = v1::RetryJobRequest {
+        job_id: 1,
+        ranges: vec![indexes(1, 1)],
+        resources: Some(v1::Resources {
+            cpu_milli: 16_000,
+            ..v1::Resources::default()
+        }),
+        ..v1::RetryJobRequest::default()
+    };
+    flow.call(Request::RetryJob(retry)).unwrap();
+    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
+
+    let cancel = v1::CancelJobRequest {
+        job_id: 1,
+        ..v1::CancelJobRequest::default()
+    };
+    flow.call(Request::CancelJob(cancel)).unwrap();
+    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
+}
+
+#[test]
 fn a_result_that_came_late_puts_only_its_readers_out_of_date() {
     let mut flow = Flow::new();
     flow.submit(&[]);

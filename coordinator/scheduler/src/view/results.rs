@@ -32,7 +32,7 @@ pub enum ResultChange {
         /// The leader's wall clock at the change.
         wall_ms: i64,
     },
-    /// A later attempt replaced or withdrew the task's outputs.
+    /// A retry withdrew the task's outputs, or a later attempt replaced them.
     Replaced {
         /// The leader's wall clock at the change.
         wall_ms: i64,
@@ -81,7 +81,9 @@ impl State {
         let published = job.last_published(ordinal)?;
         let facts = job.facts(ordinal);
 
-        if let Some(wall_ms) = next_grant_ms(job, ordinal, &facts, published.attempt) {
+        let withdrawn_ms = next_grant_ms(job, ordinal, &facts, published.attempt)
+            .or_else(|| retried_ms(job, ordinal, &published));
+        if let Some(wall_ms) = withdrawn_ms {
             return Some(ResultChange::Replaced { wall_ms });
         }
 
@@ -151,4 +153,14 @@ fn next_grant_ms(job: &Job, ordinal: u32, facts: &[EndedAttempt], attempt: u32) 
         Some(publication) => Some(publication.fact.granted_wall_ms),
         None => Some(record.lease()?.granted_wall_ms),
     }
+}
+
+/// A time by which a retry had superseded a publication, for a task that has had no attempt since: it still waits, or was
+/// cancelled or skipped. Such a retry adds a revision, so the newest revision is no older.
+fn retried_ms(job: &Job, ordinal: u32, published: &Published) -> Option<i64> {
+    if job.is_result(ordinal, published) {
+        return None;
+    }
+
+    Some(job.former_revisions().last()?.replaced_ms)
 }
