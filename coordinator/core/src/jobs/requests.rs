@@ -16,7 +16,9 @@ use crate::{
     auth::authorization::{Action, Permission, Rights},
     calls::CallOrigin,
     core::context::Context,
-    jobs::{admission::Intake, archives, rate_limit::SubmitRateLimiter, sources, steps, submission},
+    jobs::{
+        admission::Intake, archives, rate_limit::SubmitRateLimiter, sources, steps, submission,
+    },
     limits,
     raft::{consistency::ConsistencyChecker, proposals::Waiter},
     refusal::{self, invalid},
@@ -381,10 +383,10 @@ pub(crate) fn remove(
     let state = context.state();
     match state.whose(job_id) {
         Some((owner, _)) if state.job_has_ended(job_id) => {
-            sources::check_unread(state, owner, job_id)?;
+            sources::check_unread(state, owner, job_id, sources::Deletion::Job)?;
         }
         None if state.gone(job_id).is_some() => {
-            sources::check_unread(state, &origin.caller.name, job_id)?;
+            sources::check_unread(state, &origin.caller.name, job_id, sources::Deletion::Job)?;
         }
         Some(_) | None => {}
     }

@@ -15,7 +15,10 @@ use crate::{
     calls::CallOrigin,
     core::context::Context,
     history::History,
-    jobs::{requests::select, sources},
+    jobs::{
+        requests::select,
+        sources::{self, Deletion},
+    },
     refusal::{self, Code, refusal},
     settings::Settings,
     workers::specs::Specs,
@@ -61,9 +64,9 @@ pub(crate) fn allow_delete(
             &format!("wait for it with `millgrid wait {job}`, or cancel it"),
         ));
     }
-    sources::check_unread(state, &place.owner, job)?;
+    sources::check_unread(state, &place.owner, job, Deletion::Results)?;
 
-    // A dependent job may also name this one in a row, where an input's whole source is a placeholder.
+    // A dependent job may also name this one through a placeholder.
     let is_own = |other: u64| {
         state
             .whose(other)

@@ -1,6 +1,11 @@
 //! The jobs whose results a job reads through `job:` inputs. The rules don't read specs, so no index has them.
 
-use proto::{ErrorReason, internal::Refusal, v1::JobSpec};
+use proto::{
+    ErrorReason,
+    inputs::{self, JOB_SCHEME, ROWS_SCHEME},
+    internal::Refusal,
+    v1::{Input, JobSpec},
+};
 use scheduler::State;
 
 use crate::{
@@ -8,7 +13,6 @@ use crate::{
     refusal::{Code, refusal},
 };
 
-const SCHEME: &str = "job:";
 /// The most unfinished jobs of an owner, and the most bytes of their specs, that are searched for a reader of results.
 const MAX_SEARCHED_JOBS: usize = 100_000;
 const MAX_SEARCHED_BYTES: usize = 64 << 20;
@@ -32,6 +36,14 @@ pub(crate) enum SourceTasks {
     Unknown,
 }
 
+/// The part of a job that a call deletes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Deletion {
+    Results,
+    /// The job itself, with its results and its rows.
+    Job,
+}
+
 impl Source {
     /// The job, or `None` if a placeholder names it.
     pub fn job(&self) -> Option<u64> {
@@ -48,7 +60,7 @@ impl Source {
     }
 
     fn parse(source: &str) -> Option<Self> {
-        let named = source.strip_prefix(SCHEME)?;
+        let named = source.strip_prefix(JOB_SCHEME)?;
         let (task, path) = named.split_once('/').unwrap_or((named, ""));
         let (job, tasks) = match task.split_once('.') {
             None => (task, SourceTasks::All),
@@ -74,18 +86,24 @@ impl Source {
 
 /// The `job:` inputs of a job.
 pub(crate) fn of_job(state: &State, job: u64) -> Vec<Source> {
-    // Searching is much faster than decoding, and most jobs have no such input.
+    let named = inputs_if_any_has(state, job, JOB_SCHEME);
+    named
+        .iter()
+        .filter_map(|input| Source::parse(&input.source))
+        .collect()
+}
+
+/// A job's inputs, or none if its spec doesn't contain `scheme`. Searching is much faster than decoding.
+fn inputs_if_any_has(state: &State, job: u64, scheme: &str) -> Vec<Input> {
     let encoded = encoded_spec(state, job);
-    let mut windows = encoded.windows(SCHEME.len());
-    if !windows.any(|window| window == SCHEME.as_bytes()) {
+    let mut windows = encoded.windows(scheme.len());
+    if !windows.any(|window| window == scheme.as_bytes()) {
         return Vec::new();
     }
 
     let mut spec = JobSpec::decode(encoded).unwrap_or_default();
     steps::resolve(&mut spec, job);
-
-    let sources = spec.inputs.iter().map(|input| Source::parse(&input.source));
-    sources.flatten().collect()
+    spec.inputs
 }
 
 /// A job's current spec; empty if the job isn't in the state.
@@ -95,14 +113,17 @@ pub(crate) fn encoded_spec(state: &State, job: u64) -> &[u8] {
         .unwrap_or_default()
 }
 
-/// Refuses to delete a job's results while an unfinished job of its owner may read them, whether it depends on that job
-/// or not. Another owner's job doesn't count: it must not keep this owner's quota full.
-pub(crate) fn check_unread(state: &State, owner: &str, job: u64) -> Result<(), Refusal> {
-    let may_read = |reader: &u64| {
-        let sources = of_job(state, *reader);
-        sources
-            .iter()
-            .any(|source| source.job.is_none_or(|named| named == job))
+/// Refuses a deletion while an unfinished job of the same owner names the deleted part in an input, whether it depends on
+/// that job or not. Another owner's job doesn't count: it must not keep this owner's quota full.
+pub(crate) fn check_unread(
+    state: &State,
+    owner: &str,
+    job: u64,
+    deletion: Deletion,
+) -> Result<(), Refusal> {
+    let reads = |reader: &u64| {
+        reads_results(state, *reader, job)
+            || (deletion == Deletion::Job && reads_rows(state, *reader, job))
     };
 
     // A job can only name one that was submitted before it.
@@ -115,9 +136,22 @@ pub(crate) fn check_unread(state: &State, owner: &str, job: u64) -> Result<(), R
             searched_bytes += encoded_spec(state, *other).len();
             searched_bytes <= MAX_SEARCHED_BYTES
         })
-        .find(may_read);
+        .find(reads);
 
     reader.map_or(Ok(()), |reader| Err(still_needed(job, reader)))
+}
+
+/// A placeholder in place of the job doesn't count, or one such reader would keep all of its owner's jobs.
+fn reads_results(state: &State, reader: u64, job: u64) -> bool {
+    let sources = of_job(state, reader);
+    sources.iter().any(|source| source.job == Some(job))
+}
+
+fn reads_rows(state: &State, reader: u64, job: u64) -> bool {
+    let named = inputs_if_any_has(state, reader, ROWS_SCHEME);
+    named
+        .iter()
+        .any(|input| inputs::rows_of(&input.source) == Some(job))
 }
 
 /// The refusal to delete results that `reader` still needs.

@@ -229,16 +229,25 @@ fn results_stay_while_a_job_reads_them_without_depending_on_theirs() {
     flow.run(2, &[]);
     flow.submit(&["job:1.{index}/n"]);
     let clean = |job_id| Request::AllowDeleteResults(AllowDeleteResultsRequest { job_id });
-    let remove = Request::RemoveJob(v1::RemoveJobRequest {
-        job_id: 1,
-        request_id: String::new(),
-    });
+    let remove = |job_id| {
+        Request::RemoveJob(v1::RemoveJobRequest {
+            job_id,
+            request_id: String::new(),
+        })
+    };
 
     assert_eq!(flow.call(clean(1)).unwrap_err(), "JOB_NEEDED");
-    assert_eq!(flow.call(remove).unwrap_err(), "JOB_NEEDED");
+    assert_eq!(flow.call(remove(1)).unwrap_err(), "JOB_NEEDED");
     flow.call(clean(2)).unwrap();
 
     flow.publish(3, 0, 1);
     flow.publish(3, 1, 1);
     flow.call(clean(1)).unwrap();
+
+    // A reader of rows needs the job but not its results, and a placeholder names no job.
+    flow.submit(&["rows:2"]);
+    flow.submit(&["job:{index}/n"]);
+    flow.call(clean(2)).unwrap();
+    assert_eq!(flow.call(remove(2)).unwrap_err(), "JOB_NEEDED");
+    flow.call(remove(1)).unwrap();
 }
