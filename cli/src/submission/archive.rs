@@ -25,7 +25,7 @@ use proto::{
     v1::{Archive, JobSpec},
 };
 
-pub use self::ignored::{is_fetched, line_to_leave_out, lines_to_ship};
+pub use self::ignored::{FETCH_RECORD, is_fetched, line_to_leave_out, lines_to_ship};
 use self::{commit::Commit, content::Content, listing::Listing};
 use crate::{connection::context::Context, failure::Failure, terminal::progress, view};
 

@@ -171,10 +171,11 @@ impl Fetch<'_> {
 
         let member = self.grid.cluster().member(GetMemberRequest {}).await;
         let entry = FetchedJob::new(self.job, member.ok().map(|member| member.cluster_id));
+        let earlier = directory.earlier_entry(&entry);
 
         let mut fetched = Fetched::default();
         let downloaded = tokio::select! {
-            downloaded = self.download(&directory, directory.has(&entry), &mut fetched) => downloaded,
+            downloaded = self.download(&directory, earlier, &mut fetched) => downloaded,
             // Dropping the downloads removes their partial files.
             () = wait::interrupt() => {
                 Err(Failure::Interrupted { hint: format!("files are missing; run `millgrid job fetch {} --to DIR`", self.job.id) })
@@ -194,11 +195,11 @@ impl Fetch<'_> {
         Ok(objects)
     }
 
-    /// Downloads the files and the table of rows. `is_repeat`: the directory has files of this job already.
+    /// Downloads the files and the table of rows. `earlier` has the files of this job that the directory holds already.
     async fn download(
         &self,
         directory: &Directory<'_>,
-        is_repeat: bool,
+        earlier: Option<&FetchedJob>,
         fetched: &mut Fetched,
     ) -> Result<Vec<Object>, Failure> {
         let Self {
@@ -218,6 +219,9 @@ impl Fetch<'_> {
             grid,
             context,
         };
+        if let Some(earlier) = earlier {
+            fetched.results = downloader.present_results(earlier).await?;
+        }
         let mut listed = downloader.all(self.request.clone(), fetched).await?;
 
         let count = fetched.files().count() as u64;
@@ -232,7 +236,7 @@ impl Fetch<'_> {
             to.display()
         ));
         // The table of an earlier fetch may show tasks as succeeded that have failed since.
-        if count > 0 || is_repeat {
+        if count > 0 || earlier.is_some() {
             fetched.table = account::write_rows(job, to, grid, context).await?;
         }
 

@@ -23,7 +23,7 @@ use crate::{failure::Failure, local::files};
 const OWN_FILE: &str = ".millgridignore";
 const GIT_FILE: &str = ".gitignore";
 /// The record in a fetched directory of where its files came from.
-const FETCH_RECORD: &str = ".millgrid-fetch.json";
+pub const FETCH_RECORD: &str = ".millgrid-fetch.json";
 /// The start of the table of tasks in a fetched directory.
 const TABLE_HEADER: &[u8] = b"directory,state";
 /// Projects often keep these out of git, but their environment depends on them.

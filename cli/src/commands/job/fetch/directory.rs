@@ -39,12 +39,25 @@ pub(super) struct Fetched {
     /// The attempts with the files that were written.
     pub attempts: BTreeMap<(u64, u32), FetchedAttempt>,
     pub table: Option<FetchedFile>,
-    /// The index of each task that was listed with a current result, and that result's attempt.
-    pub current_attempts: BTreeMap<u64, u32>,
+    /// The present result, if any, of each task whose files the record had as current; by index.
+    pub results: BTreeMap<u64, Option<TaskResult>>,
     /// The paths of the files that were listed, and no longer exist on S3.
     pub missing: BTreeSet<String>,
     /// Whether all pages were listed and downloaded.
     pub is_finished: bool,
+}
+
+/// The attempt by which a task has succeeded.
+pub(super) struct TaskResult {
+    pub attempt: u32,
+    pub revision: u32,
+    pub is_out_of_date: bool,
+}
+
+impl TaskResult {
+    fn is_of(&self, task: &FetchedAttempt) -> bool {
+        task.attempt == self.attempt && task.revision.is_none_or(|number| number == self.revision)
+    }
 }
 
 impl Fetched {
@@ -78,12 +91,10 @@ impl<'a> Directory<'a> {
         matches!(self.earlier, Ok(None))
     }
 
-    /// Whether an earlier fetch has written files of this job.
-    pub fn has(&self, job: &FetchedJob) -> bool {
-        let Ok(Some(record)) = &self.earlier else {
-            return false;
-        };
-        record.jobs.iter().any(|other| other.is_same_job(job))
+    /// The files of this job that earlier fetches have written, if any.
+    pub fn earlier_entry(&self, job: &FetchedJob) -> Option<&FetchedJob> {
+        let record = self.earlier.as_ref().ok()?.as_ref()?;
+        record.jobs.iter().find(|other| other.is_same_job(job))
     }
 
     /// The place of a file with this untrusted name. An output that is named like a record, at any depth, gets a prefix.
@@ -137,12 +148,10 @@ impl<'a> Directory<'a> {
         }
 
         if let Some(same) = record.jobs.iter().position(|one| one.is_same_job(&job)) {
-            let earlier = record.jobs.remove(same);
-            job.table = earlier.table;
-            job.tasks = earlier.tasks;
+            job.take_files_of(record.jobs.remove(same));
         }
         record.jobs.retain(|other| other.files().next().is_some());
-        mark_superseded(&mut job, request, fetched);
+        update_statuses(&mut job, request, fetched);
         remarks.extend(self.warn_of_strays(&record, &job, request, deletes));
 
         add_files(&mut job, fetched);
@@ -314,27 +323,42 @@ pub(super) struct Place {
     pub path: PathBuf,
 }
 
-/// Marks the attempts of earlier fetches whose files this one has found to be no results any more.
-fn mark_superseded(job: &mut FetchedJob, request: &ListResultsRequest, fetched: &Fetched) {
-    let lists_all_results = fetched.is_finished && !request.failed && request.revision.is_none();
-    let is_selected = |index: u64| {
-        let mut ranges = request.ranges.iter();
-        request.ranges.is_empty() || ranges.any(|range| range.position(index).is_some())
-    };
+/// Brings the attempts of earlier fetches up to date, also those of tasks that this fetch didn't ask for.
+fn update_statuses(job: &mut FetchedJob, request: &ListResultsRequest, fetched: &Fetched) {
+    for task in job
+        .tasks
+        .iter_mut()
+        .filter(|task| task.status == Status::Current)
+    {
+        if is_left_over(task, request, fetched) {
+            task.supersede();
+            continue;
+        }
 
-    for task in &mut job.tasks {
-        // After a restore, another attempt may get the same number.
-        let mut paths = task.files.iter().map(|file| &file.path);
-        let is_listed = paths.all(|path| fetched.missing.contains(path));
-        let is_superseded = match fetched.current_attempts.get(&task.index) {
-            Some(attempt) => *attempt != task.attempt || (fetched.is_finished && !is_listed),
-            None => lists_all_results && is_selected(task.index),
-        };
-
-        if is_superseded && task.status == Status::Current {
-            task.status = Status::Superseded;
+        match fetched.results.get(&task.index) {
+            Some(Some(result)) if result.is_of(task) => task.out_of_date = result.is_out_of_date,
+            Some(_) => task.supersede(),
+            // Another fetch has added the task meanwhile, or this one has failed early.
+            None => {}
         }
     }
+}
+
+/// Whether this fetch would have listed an earlier one's files if they were still their task's result. The attempt's number
+/// can't tell, because after a restore another attempt may get it.
+fn is_left_over(task: &FetchedAttempt, request: &ListResultsRequest, fetched: &Fetched) -> bool {
+    let mut ranges = request.ranges.iter();
+    let is_selected =
+        request.ranges.is_empty() || ranges.any(|range| range.position(task.index).is_some());
+    let lists_result = is_selected && !request.failed && request.revision.is_none();
+    let lists_attempt = fetched.attempts.contains_key(&(task.index, task.attempt));
+
+    // The files that were listed and written are no longer in the earlier entry.
+    let was_listed = task
+        .files
+        .iter()
+        .all(|file| fetched.missing.contains(&file.path));
+    fetched.is_finished && (lists_result || lists_attempt) && !was_listed
 }
 
 /// Whether the files of an earlier fetch of the same job don't belong with those that were asked for now.
@@ -353,7 +377,7 @@ fn add_files(job: &mut FetchedJob, fetched: &Fetched) {
     let mut tasks: Vec<FetchedAttempt> = written.chain(job.tasks.drain(..)).collect();
 
     // The sort is stable, so the first of equal attempts is this fetch's.
-    let key = |task: &FetchedAttempt| (task.index, task.attempt, task.status);
+    let key = |task: &FetchedAttempt| (task.index, task.attempt, task.status, task.revision);
     tasks.sort_by_key(key);
     tasks.dedup_by(|later, first| {
         let is_same = key(later) == key(first);

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
-use proto::v1::{IndexRange, Job, ListResultsRequest, ListTasksRequest, ResultFile, Task};
+use proto::v1::{
+    IndexRange, Job, ListResultsRequest, ListTasksRequest, ResultFile, Task, TaskState,
+};
 
 use super::{
-    directory::{Directory, Fetched, Place},
-    record::{FetchedAttempt, FetchedFile, Status},
+    directory::{Directory, Fetched, Place, TaskResult},
+    record::{FetchedAttempt, FetchedFile, FetchedJob, Status},
     transfer::{Transfer, Transfers},
 };
 use crate::{
@@ -60,6 +62,31 @@ struct Obstacles {
 }
 
 impl Downloader<'_> {
+    /// The present results of the tasks whose files an earlier fetch has recorded as current.
+    pub async fn present_results(
+        &self,
+        earlier: &FetchedJob,
+    ) -> Result<BTreeMap<u64, Option<TaskResult>>, Failure> {
+        let indexes: BTreeSet<u64> = earlier
+            .tasks
+            .iter()
+            .filter(|task| task.status == Status::Current)
+            .map(|task| task.index)
+            .collect();
+        let tasks = self.tasks(indexes, ListTasksRequest::default()).await?;
+
+        let mut results = BTreeMap::new();
+        for (index, task) in tasks {
+            let result = (task.state() == TaskState::Succeeded).then(|| TaskResult {
+                attempt: task.attempt,
+                revision: task.revision,
+                is_out_of_date: self.is_out_of_date(index),
+            });
+            results.insert(index, result);
+        }
+        Ok(results)
+    }
+
     /// Downloads page by page, since the URLs of a page expire. Each file is in `fetched` as soon as it is written.
     pub async fn all(
         &self,
@@ -111,9 +138,6 @@ impl Downloader<'_> {
             let revisions = tasks.values().flat_map(|task| &task.superseded_revisions);
             listed.superseded_revisions.extend(revisions);
             for file in answer.files {
-                if status_of(&file, &request) == Status::Current {
-                    fetched.current_attempts.insert(file.index, file.attempt);
-                }
                 listed.objects.push(Object::new(self.job.id, file));
             }
 
@@ -129,6 +153,20 @@ impl Downloader<'_> {
     /// The tasks of some files, with their rows and attempts.
     async fn tasks_of(&self, files: &[ResultFile]) -> Result<BTreeMap<u64, Task>, Failure> {
         let indexes: BTreeSet<u64> = files.iter().map(|file| file.index).collect();
+        let details = ListTasksRequest {
+            rows: true,
+            attempts: true,
+            ..ListTasksRequest::default()
+        };
+        self.tasks(indexes, details).await
+    }
+
+    /// The tasks with these indexes, with the parts that `details` asks for.
+    async fn tasks(
+        &self,
+        indexes: BTreeSet<u64>,
+        details: ListTasksRequest,
+    ) -> Result<BTreeMap<u64, Task>, Failure> {
         let ranges = Vec::from_iter(indexes.into_iter().map(|index| IndexRange {
             first: index,
             last: index,
@@ -140,9 +178,7 @@ impl Downloader<'_> {
             let request = ListTasksRequest {
                 job_id: self.job.id,
                 ranges: ranges.to_vec(),
-                rows: true,
-                attempts: true,
-                ..ListTasksRequest::default()
+                ..details.clone()
             };
             let pages = self.grid.jobs().each_page_of_tasks(request, |page| {
                 tasks.extend(page.into_iter().map(|task| (task.index, task)));
@@ -253,7 +289,6 @@ impl Downloader<'_> {
         let if_latest = task.filter(|task| task.attempt == file.attempt);
 
         let status = status_of(file, page.request);
-        let is_out_of_date = self.out_of_date.is_some_and(|all| all.includes(file.index));
         let spec = self.job.spec.as_ref();
 
         FetchedAttempt {
@@ -262,11 +297,15 @@ impl Downloader<'_> {
             revision: file.revision.or(attempt.map(|attempt| attempt.revision)),
             parameters: task.and_then(|task| rows::json(&task.row)),
             status,
-            out_of_date: is_out_of_date && status == Status::Current,
+            out_of_date: status == Status::Current && self.is_out_of_date(file.index),
             reused_from: if_latest.and_then(|task| some(task.reused_job_id)),
             resumed: file.attempt > 1 && spec.is_some_and(|spec| spec.checkpoint.is_some()),
             files: Vec::new(),
         }
+    }
+
+    fn is_out_of_date(&self, index: u64) -> bool {
+        self.out_of_date.is_some_and(|all| all.includes(index))
     }
 
     fn note_overwrite(&self, file: &ResultFile, place: &Place) {

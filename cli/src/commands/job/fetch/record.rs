@@ -15,6 +15,7 @@ use serde_json::value::RawValue;
 use crate::{
     connection::s3::PartialFile,
     failure::Failure,
+    submission,
     view::{
         some, text,
         times::{Moment, moment},
@@ -22,7 +23,7 @@ use crate::{
 };
 
 /// The record's name in a fetched directory.
-pub(super) const NAME: &str = ".millgrid-fetch.json";
+pub(super) const NAME: &str = submission::FETCH_RECORD;
 const SCHEMA: &str = "millgrid/fetch/v1";
 /// The largest record that is read: that of about three million files.
 const MAX_RECORD_BYTES: u64 = 1 << 30;
@@ -78,13 +79,13 @@ pub(super) struct FetchedAttempt {
     pub files: Vec<FetchedFile>,
 }
 
-/// The standing of an attempt's files, as of the last fetch that included its task.
+/// The standing of an attempt's files, as of the last fetch of its job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Status {
     /// The files are their task's result.
     Current,
-    /// The task has been retried since.
+    /// The task has been retried since, or a restore of the grid has lost the attempt.
     Superseded,
     /// The attempt failed or was cancelled, and left these files.
     Failed,
@@ -175,6 +176,28 @@ impl FetchedJob {
         self.job_id == other.job_id && self.create_time == other.create_time
     }
 
+    /// Takes over the files of an earlier entry of this job.
+    ///
+    /// A restore of the grid may have lost a revision, and a retry may have given its number to other code. Files of such a
+    /// revision mustn't pass for that code's.
+    pub fn take_files_of(&mut self, earlier: Self) {
+        let is_lost = |code: &&Code| !self.revisions.iter().any(|known| known.is_same(code));
+        let lost = earlier.revisions.iter().filter(is_lost);
+        let lost_numbers: Vec<u32> = lost.map(|code| code.number).collect();
+
+        self.table = earlier.table;
+        self.tasks = earlier.tasks;
+        for task in &mut self.tasks {
+            if task
+                .revision
+                .is_some_and(|number| lost_numbers.contains(&number))
+            {
+                task.revision = None;
+                task.supersede();
+            }
+        }
+    }
+
     /// All files of the job.
     pub fn files(&self) -> impl Iterator<Item = &FetchedFile> {
         let of_tasks = self.tasks.iter().flat_map(|task| &task.files);
@@ -191,7 +214,24 @@ impl FetchedJob {
     }
 }
 
+impl FetchedAttempt {
+    /// Marks the files as no result any more, if they were one.
+    pub fn supersede(&mut self) {
+        if self.status == Status::Current {
+            self.status = Status::Superseded;
+            self.out_of_date = false;
+        }
+    }
+}
+
 impl Code {
+    /// Whether two entries are of one revision. The commit isn't compared, because an older coordinator doesn't name it.
+    fn is_same(&self, other: &Self) -> bool {
+        self.number == other.number
+            && self.project_hash == other.project_hash
+            && self.image == other.image
+    }
+
     /// The code of a job that no retry has changed.
     fn of_spec(spec: &v1::JobSpec) -> Self {
         let project = spec.project().cloned().unwrap_or_default();

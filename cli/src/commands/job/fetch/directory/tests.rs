@@ -1,6 +1,6 @@
 use std::os::unix::fs::symlink;
 
-use proto::v1::Job;
+use proto::v1::{Job, Revision};
 
 use super::{record::NewFile, *};
 
@@ -56,7 +56,6 @@ impl Fetch {
                 files: vec![file.finish(&place.name).unwrap()],
             };
             fetched.attempts.insert((index, self.attempt), attempt);
-            fetched.current_attempts.insert(index, self.attempt);
         }
 
         let job = Job {
@@ -128,6 +127,59 @@ fn the_result_of_a_task_that_has_failed_since_is_marked() {
         (2, 2, Status::Current),
     ];
     assert_eq!(found, expected);
+}
+
+/// The revisions and statuses in the record after a fetch of job 1 with `--failed` that found no file.
+fn statuses_after(
+    to: &Path,
+    revisions: Vec<Revision>,
+    fetched: &Fetched,
+) -> Vec<(Option<u32>, Status)> {
+    let job = Job {
+        id: 1,
+        revisions,
+        ..Job::default()
+    };
+    let request = ListResultsRequest {
+        failed: true,
+        ..ListResultsRequest::default()
+    };
+    let directory = Directory::open(to, false);
+    directory
+        .settle(FetchedJob::new(&job, None), &request, fetched)
+        .unwrap();
+
+    let record = Record::read(to).unwrap().unwrap();
+    let tasks = record.jobs[0].tasks.iter();
+    tasks.map(|task| (task.revision, task.status)).collect()
+}
+
+#[test]
+fn a_fetch_also_marks_the_results_that_it_did_not_ask_for() {
+    let to = tempfile::tempdir().unwrap();
+    FIRST.run(to.path());
+    let result = |attempt| TaskResult {
+        attempt,
+        revision: 0,
+        is_out_of_date: false,
+    };
+    let fetched = Fetched {
+        results: [(0, Some(result(1))), (1, Some(result(2))), (2, None)].into(),
+        is_finished: true,
+        ..Fetched::default()
+    };
+
+    let found = statuses_after(to.path(), vec![Revision::default()], &fetched);
+    let expected = [Status::Current, Status::Superseded, Status::Superseded];
+    assert_eq!(found, expected.map(|status| (Some(0), status)));
+
+    // After a restore, a revision's number may stand for other code.
+    let other_code = Revision {
+        project_hash: vec![1].into(),
+        ..Revision::default()
+    };
+    let found = statuses_after(to.path(), vec![other_code], &fetched);
+    assert_eq!(found, [(None, Status::Superseded); 3]);
 }
 
 #[test]
