@@ -17,10 +17,11 @@ use tempfile::TempDir;
 use test_needs::Need;
 
 use crate::{
-    command_line::{COORDINATORS, CommandLine},
+    command_line::{COORDINATORS, CommandLine, ELECTED},
     output::{Finished, Running, show_end},
     ports, processes,
-    programs::Environment,
+    programs::{Environment, bare},
+    wait::until,
 };
 
 /// The timeout of `down`, with room for a busy machine; the promise is 3 s and is tested where nothing else runs.
@@ -291,6 +292,42 @@ impl Grid {
             fs::write(&file, change(&fs::read_to_string(&file).unwrap())).unwrap();
             self.dev("restart", &[name]).ok();
         }
+    }
+
+    /// Makes a backup, and returns its address.
+    #[track_caller]
+    pub fn back_up(&self) -> String {
+        let made = self.millgrid(["cluster", "backup", "now"]).ok();
+        made.stdout.trim().to_owned()
+    }
+
+    /// Loses all coordinators, restores a backup, and waits until the new cluster is whole. Returns what `restore` printed.
+    #[track_caller]
+    pub fn restore(&self, backup: &str) -> String {
+        for name in COORDINATORS {
+            self.dev("lose", &[name]).ok();
+        }
+
+        let mut command = bare("millgrid-coordinator");
+        command
+            .args(["restore", "--from", backup, "--config"])
+            .arg(self.state.join("config/c1.toml"))
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
+            command.env(variable, self.variable(variable));
+        }
+        let restored = Running::start(&mut command).output().ok();
+
+        for name in COORDINATORS {
+            self.dev("restart", &[name]);
+        }
+        let votes = |member: &Value| member["state"] == "voter" && member["reachable"] == true;
+        until("the grid is whole again", 2 * ELECTED, || {
+            let members = self.members();
+            members.len() == COORDINATORS.len() && members.iter().all(votes)
+        });
+        restored.stdout
     }
 
     /// The objects below a folder of the grid's own that contain this text.

@@ -1,11 +1,8 @@
 //! Copies of the grid's state, and grids that begin with them or with what is left on one disk.
 
-use std::{fs, process::Stdio, time::Duration};
+use std::{fs, time::Duration};
 
-use e2e::{
-    COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Options, Running, Test, text, until,
-    whole,
-};
+use e2e::{COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Options, text, until, whole};
 
 use crate::{SHORT_TIMEOUT, members::is_whole};
 
@@ -33,24 +30,15 @@ fn a_grid_that_lost_every_disk_begins_anew_with_what_was_accepted_before_a_backu
     let held = grid.submit(&["--hold", "--", "true"]);
     let held_once = grid.submit(&["--at-most-once", "--hold", "--", "true"]);
 
-    let made = grid.millgrid(["cluster", "backup", "now"]).ok().stdout;
+    let made = grid.back_up();
     let listed = grid.json(&["cluster", "backup", "ls"]);
-    assert_eq!(text(&listed[0], "url"), made.trim(), "{listed}");
+    assert_eq!(text(&listed[0], "url"), made, "{listed}");
     grid.submit(&["--hold", "--", "true"]);
 
-    COORDINATORS
-        .iter()
-        .for_each(|name| drop(grid.dev("lose", &[name]).ok()));
-    let restored = restore(&grid, "c1", made.trim());
+    let restored = grid.restore(&made);
     for words in ["run again: 2", "may have started: 2", "start c2 and c3"] {
         assert!(restored.contains(words), "no `{words}`: {restored}");
     }
-    COORDINATORS
-        .iter()
-        .for_each(|name| drop(grid.dev("restart", &[name])));
-    until("the grid is whole again", SHORT_TIMEOUT, || {
-        is_whole(&grid.members())
-    });
 
     fs::write(grid.file("go"), "").unwrap();
     grid.succeeds(runs, SHORT_TIMEOUT);
@@ -78,20 +66,6 @@ fn a_grid_that_lost_every_disk_begins_anew_with_what_was_accepted_before_a_backu
             .stdout,
         "7\n"
     );
-}
-
-fn restore(grid: &Test, name: &str, from: &str) -> String {
-    let mut command = e2e::bare("millgrid-coordinator");
-    command
-        .args(["restore", "--from", from, "--config"])
-        .arg(grid.state().join(format!("config/{name}.toml")));
-    for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
-        command.env(variable, grid.variable(variable));
-    }
-    Running::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()))
-        .output()
-        .ok()
-        .stdout
 }
 
 #[test]

@@ -10,9 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use e2e::{
-    COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Options, Running, Test, until, whole,
-};
+use e2e::{COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Options, Test, until, whole};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
 use rustix::process::Signal;
 
@@ -121,7 +119,7 @@ fn costs_add_up_for_every_kind_of_job_also_after_a_restore_and_beside_another_gr
     database.sql("UPDATE millgrid_jobs SET cost = -1, log_index = 1e9");
     grid.shell("millgrid accounting load").ok();
     assert_eq!(database.sql("SELECT max(cost) FROM millgrid_jobs"), "-1");
-    restore(&grid, &back_up(&grid));
+    grid.restore(&grid.back_up());
     database.sql("TRUNCATE millgrid_tasks");
     grid.shell("millgrid accounting load").ok();
     assert_eq!(database.sql(task_sums), sums);
@@ -143,7 +141,7 @@ fn a_restore_keeps_what_was_recorded_after_the_backup() {
     grid.shell("millgrid pool create cpu --min 1 --max 1 --cpus 1 --boot 1s --price dev=3600")
         .ok();
     grid.shell("millgrid submit --wait -- true").ok();
-    let backup = back_up(&grid);
+    let backup = grid.back_up();
 
     let retry = "millgrid retry 1 --wait";
     let attempts = "SELECT attempts FROM millgrid_jobs";
@@ -152,7 +150,7 @@ fn a_restore_keeps_what_was_recorded_after_the_backup() {
     let cost = database.sql("SELECT cost FROM millgrid_jobs");
 
     // The restored grid knows only the first attempt.
-    restore(&grid, &backup);
+    grid.restore(&backup);
     grid.shell("millgrid accounting load").ok();
     assert_eq!(database.sql(attempts), "2");
     assert_eq!(database.sql("SELECT cost FROM millgrid_jobs"), cost);
@@ -353,37 +351,4 @@ fn finish_job(grid: &impl CommandLine, name: &str) -> u64 {
     let id = grid.submit(&["--hold", "--name", name, "--", "true"]);
     grid.millgrid(["cancel", &id.to_string()]).ok();
     id
-}
-
-/// Makes a backup, and returns its address.
-fn back_up(grid: &Grid) -> String {
-    let printed = grid.shell("millgrid cluster backup now").ok().stdout;
-    printed.trim().to_owned()
-}
-
-/// Replaces the cluster by one that is restored from a backup.
-fn restore(grid: &Grid, backup: &str) {
-    COORDINATORS
-        .iter()
-        .for_each(|name| drop(grid.dev("lose", &[name]).ok()));
-    let mut command = e2e::bare("millgrid-coordinator");
-    command
-        .args(["restore", "--from", backup, "--config"])
-        .arg(grid.state().join("config/c1.toml"));
-    for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
-        command.env(variable, grid.variable(variable));
-    }
-    Running::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()))
-        .output()
-        .ok();
-    COORDINATORS
-        .iter()
-        .for_each(|name| drop(grid.dev("restart", &[name])));
-    until("all vote", TIMEOUT, || {
-        grid.members()
-            .iter()
-            .filter(|member| member["state"] == "voter")
-            .count()
-            == 3
-    });
 }
