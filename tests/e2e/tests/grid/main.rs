@@ -61,6 +61,8 @@ mod pools;
 mod preemption;
 mod provenance;
 mod queues;
+#[path = "../random_results/mod.rs"]
+mod random_results;
 mod readme;
 mod reclaims;
 mod releases;

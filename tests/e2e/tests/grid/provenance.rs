@@ -6,7 +6,11 @@ use e2e::{CommandLine, Grid, Options, until};
 use serde_json::{Value, json};
 use test_needs::Need;
 
-use crate::{SHORT_TIMEOUT, fetching::shell_of};
+use crate::{
+    SHORT_TIMEOUT,
+    fetching::shell_of,
+    random_results::{self, Plan},
+};
 
 fn record(grid: &Grid, directory: &str) -> Value {
     let path = grid.file(&format!("{directory}/.millgrid-fetch.json"));
@@ -158,4 +162,13 @@ fn a_merge_is_out_of_date_when_its_input_is_replaced_even_in_the_history() {
         record(&grid, "merged")["jobs"][0]["tasks"][0]["out_of_date"],
         true
     );
+}
+
+#[test]
+fn every_file_names_its_run_after_each_kind_of_random_step() {
+    random_results::run(Plan {
+        seed: 1,
+        rounds: 1,
+        lists_unchanged_jobs: false,
+    });
 }

@@ -12,6 +12,9 @@ mod layouts;
 mod lightning;
 mod nodes;
 mod outages;
+mod provenance;
+#[path = "../random_results/mod.rs"]
+mod random_results;
 mod recipes;
 mod schedules;
 mod shipping;

@@ -1,0 +1,107 @@
+//! One run of the test: its grid, its model, and the steps so far.
+
+use std::{thread, time::Duration};
+
+use e2e::{CommandLine, Finished, Grid, Options, Test, until};
+
+use super::{
+    Plan,
+    journal::{Journal, Run},
+    model::Model,
+    project::{Project, Quality},
+    random::Random,
+};
+
+/// The CPUs of the one worker. A sweep has more tasks, so a cancel also finds some that haven't started.
+pub const CPUS: u32 = 2;
+/// The timeout for conditions that should hold at once, with room for a busy machine.
+pub const TIMEOUT: Duration = Duration::from_secs(90);
+/// The directories that all fetches share.
+pub const DIRECTORIES: [&str; 2] = ["out", "other"];
+
+pub struct Trial {
+    pub plan: Plan,
+    pub grid: Test,
+    pub random: Random,
+    pub journal: Journal,
+    pub project: Project,
+    /// The version of the code that submits ship. It is flawed.
+    pub code: u64,
+    pub model: Model,
+    pub backup: Option<Backup>,
+    /// The runs whose outputs another task may reuse.
+    pub good_runs: Vec<Run>,
+    /// The number of times that the grid was observed. It orders the model's events.
+    pub observations: u64,
+    /// The steps and their commands.
+    pub history: Vec<String>,
+}
+
+/// A backup of the grid, and the model at that moment.
+pub struct Backup {
+    pub url: String,
+    pub model: Model,
+}
+
+impl Trial {
+    pub fn start(plan: Plan) -> Self {
+        let grid = Grid::start(Options {
+            workers: 1,
+            cpus: CPUS,
+            ..Options::default()
+        });
+        until("the grid follows rules 10", TIMEOUT, || {
+            grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(10)
+        });
+
+        let mut random = Random::new(plan.seed);
+        let journal = Journal::create(grid.file("journal"));
+        let mut project = Project::new(journal.path.clone());
+        let code = project.add_version(Quality::Flawed, &mut random, &grid);
+
+        Self {
+            plan,
+            grid,
+            random,
+            journal,
+            project,
+            code,
+            model: Model::default(),
+            backup: None,
+            good_runs: Vec::new(),
+            observations: 0,
+            history: Vec::new(),
+        }
+    }
+
+    /// Runs a command of a step. Its words are separated by blanks.
+    pub fn command(&mut self, words: &str) -> Finished {
+        let words = Vec::from_iter(words.split_whitespace());
+        let finished = self.grid.millgrid(&words);
+        self.history.push(format!(
+            "    millgrid {}  # exit code {}",
+            words.join(" "),
+            finished.code
+        ));
+        finished
+    }
+
+    /// Runs a command with the recent jobs as its last arguments, and doesn't note it as a part of a step.
+    pub fn ask_about_recent_jobs(&self, words: &str) -> Finished {
+        let ids = self.model.recent_ids().into_iter().map(|id| id.to_string());
+        let words = words.split_whitespace().map(str::to_owned);
+        self.grid.millgrid(words.chain(ids)).ok()
+    }
+}
+
+impl Drop for Trial {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            let seed = self.plan.seed;
+            eprintln!("--- the steps so far\n{}", self.history.join("\n"));
+            eprintln!(
+                "repeat them with `MILLGRID_TEST_SEED={seed} cargo xtask soak --only e2e random_steps`"
+            );
+        }
+    }
+}
