@@ -181,6 +181,34 @@ fn a_retry_puts_the_tasks_out_of_date_that_read_its_result_directly_or_not() {
 }
 
 #[test]
+fn a_retry_withdraws_a_result_even_if_its_task_never_starts_again() {
+    let mut flow = Flow::new();
+    flow.run(1, &[]);
+    flow.run(2, &["job:1.{index}/n"]);
+
+    // The retry needs the whole worker, on which job 3 runs.
+    flow.submit(&[]);
+    let retry = v1::RetryJobRequest {
+        job_id: 1,
+        ranges: vec![indexes(1, 1)],
+        resources: Some(v1::Resources {
+            cpu_milli: 16_000,
+            ..v1::Resources::default()
+        }),
+        ..v1::RetryJobRequest::default()
+    };
+    flow.call(Request::RetryJob(retry)).unwrap();
+    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
+
+    let cancel = v1::CancelJobRequest {
+        job_id: 1,
+        ..v1::CancelJobRequest::default()
+    };
+    flow.call(Request::CancelJob(cancel)).unwrap();
+    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
+}
+
+#[test]
 fn a_result_that_came_late_puts_only_its_readers_out_of_date() {
     let mut flow = Flow::new();
     flow.submit(&[]);
@@ -201,16 +229,25 @@ fn results_stay_while_a_job_reads_them_without_depending_on_theirs() {
     flow.run(2, &[]);
     flow.submit(&["job:1.{index}/n"]);
     let clean = |job_id| Request::AllowDeleteResults(AllowDeleteResultsRequest { job_id });
-    let remove = Request::RemoveJob(v1::RemoveJobRequest {
-        job_id: 1,
-        request_id: String::new(),
-    });
+    let remove = |job_id| {
+        Request::RemoveJob(v1::RemoveJobRequest {
+            job_id,
+            request_id: String::new(),
+        })
+    };
 
     assert_eq!(flow.call(clean(1)).unwrap_err(), "JOB_NEEDED");
-    assert_eq!(flow.call(remove).unwrap_err(), "JOB_NEEDED");
+    assert_eq!(flow.call(remove(1)).unwrap_err(), "JOB_NEEDED");
     flow.call(clean(2)).unwrap();
 
     flow.publish(3, 0, 1);
     flow.publish(3, 1, 1);
     flow.call(clean(1)).unwrap();
+
+    // A reader of rows needs the job but not its results, and a placeholder names no job.
+    flow.submit(&["rows:2"]);
+    flow.submit(&["job:{index}/n"]);
+    flow.call(clean(2)).unwrap();
+    assert_eq!(flow.call(remove(2)).unwrap_err(), "JOB_NEEDED");
+    flow.call(remove(1)).unwrap();
 }

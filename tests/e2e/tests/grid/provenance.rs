@@ -6,7 +6,11 @@ use e2e::{CommandLine, Grid, Options, until};
 use serde_json::{Value, json};
 use test_needs::Need;
 
-use crate::{SHORT_TIMEOUT, fetching::shell_of};
+use crate::{
+    SHORT_TIMEOUT,
+    fetching::shell_of,
+    random_results::{self, Plan},
+};
 
 fn record(grid: &Grid, directory: &str) -> Value {
     let path = grid.file(&format!("{directory}/.millgrid-fetch.json"));
@@ -97,7 +101,19 @@ fn a_fetch_names_and_replaces_another_job_and_only_written_files_are_results() {
 
     shell("millgrid run --ship code --out res/old -- true")
         .exits(125)
-        .complains(&["the task didn't write them"]);
+        .complains(&["the task didn't write them", "`--in`"]);
+
+    // Inputs pass through, also one that takes the place of a shipped file.
+    let copied = shell(&format!(
+        "millgrid run --ship code --in code/res/old:res/old --in job:{first}.0/res/new:res/new --out res/ --fetch copy -- true
+         cat copy/res/*; millgrid show last.0"
+    ));
+    let copied = copied.ok().stdout;
+    assert!(copied.starts_with("1\nold\n"), "{copied}");
+    assert!(
+        copied.contains("2 of its outputs are unchanged inputs"),
+        "{copied}"
+    );
 
     let started = grid.file("origin-started");
     let script = format!(
@@ -146,4 +162,13 @@ fn a_merge_is_out_of_date_when_its_input_is_replaced_even_in_the_history() {
         record(&grid, "merged")["jobs"][0]["tasks"][0]["out_of_date"],
         true
     );
+}
+
+#[test]
+fn every_file_names_its_run_after_each_kind_of_random_step() {
+    random_results::run(Plan {
+        seed: 1,
+        rounds: 1,
+        lists_unchanged_jobs: false,
+    });
 }
