@@ -63,9 +63,9 @@ pub fn input(text: &str) -> Result<StagedInput, Malformed> {
     if let Some(rest) = text.strip_prefix(ROWS_SCHEME) {
         match rest.rsplit_once(':') {
             Some((job, path)) => return table_of_rows(job, path),
-            None if JobRef::numbered(rest).is_ok() => return table_of_rows(rest, ""),
-            // A local file that is called `rows`, and its destination.
-            None => {}
+            // A local file or directory that is called `rows`, and its destination.
+            None if Path::new(ROWS_SCHEME.trim_end_matches(':')).exists() => {}
+            None => return table_of_rows(rest, ""),
         }
     }
 
@@ -377,11 +377,11 @@ mod tests {
     }
 
     #[test]
-    fn a_table_of_rows_is_told_from_a_file_that_is_called_rows() {
+    fn a_table_of_rows_has_a_whole_job_and_may_have_a_path() {
         check_input("rows:41", Some(("rows:41", "tasks.csv")));
         check_input("rows:41:in/t.csv", Some(("rows:41", "in/t.csv")));
         check_input("rows:fit:t.csv", Some(("rows:fit", "t.csv")));
-        check_input("rows:data", Some(("rows", "data")));
+        check_input("rows:fit", Some(("rows:fit", "tasks.csv")));
         for text in ["rows:41.7:t.csv", "rows::t.csv", "rows:41:../t.csv"] {
             check_input(text, None);
         }
