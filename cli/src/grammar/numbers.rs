@@ -160,7 +160,7 @@ mod tests {
             ("41=256", None),
             ("41=-1", None),
             ("41=3,", None),
-            ("fit=3", None),
+            ("fit=3", Some((JobRef::Name("fit"), vec![3]))),
             ("=3", None),
             ("", None),
         ] {

@@ -157,7 +157,7 @@ mod tests {
             "42 --max-cost 0",
             "42 --priority 1001",
             "42 --max-running -1",
-            "fit --time 2h",
+            "--time 2h",
         ] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }

@@ -110,8 +110,6 @@ fn run(command: &mut Command) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use test_needs::Need;
 
     use super::*;
