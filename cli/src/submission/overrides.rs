@@ -12,6 +12,8 @@ use crate::{failure::Failure, grammar::pairs::Variable};
 pub struct Overrides {
     /// The columns that have one value in all rows.
     pub fixed: Vec<Fixed>,
+    /// The job file's variables that the program gets in place of a column with the same name, if there is one.
+    pub hiding_variables: Vec<String>,
     /// The variables that `--env` has replaced, with their former values.
     pub replaced_variables: Vec<Variable>,
     /// The sweep or table that another has replaced.
@@ -36,8 +38,6 @@ pub enum FixedBy {
     Set,
     /// `--set`, of a name that only the rows have.
     UnusedSet,
-    /// A job file's `vars`.
-    FileVariable,
     /// `--env`, of this environment variable, whose value was the column's placeholder.
     Environment(String),
 }
@@ -130,6 +130,12 @@ impl Overrides {
             .filter(|fixed| columns.contains(&fixed.name));
         notes.extend(applied.filter_map(Fixed::note));
 
+        let hidden = self
+            .hiding_variables
+            .iter()
+            .filter(|name| columns.contains(name));
+        notes.extend(hidden.map(|name| hidden_column(name)));
+
         for variable in &self.replaced_variables {
             if let Variable::Given(name, former_value) = variable
                 && let Some(new_value) = spec.env.get(name)
@@ -176,14 +182,16 @@ impl Overrides {
 }
 
 impl Fixed {
+    /// Whether rows that this value makes equal run only once. `--env` never changes the number or the indexes of tasks.
+    pub fn merges_rows(&self) -> bool {
+        matches!(self.by, FixedBy::Set | FixedBy::UnusedSet)
+    }
+
     /// Tells the user of a change of the rows that they didn't ask for by name.
     fn note(&self) -> Option<String> {
         let Self { name, value, by } = self;
         match by {
             FixedBy::Set | FixedBy::UnusedSet => None,
-            FixedBy::FileVariable => Some(format!(
-                "`{{{name}}}` is the variable, so every row has {name}={value}; write `{{row.{name}}}` for the column of this name"
-            )),
             FixedBy::Environment(variable) => Some(format!(
                 "`--env {variable}` takes the place of `{{{name}}}`, so every row has {name}={value}"
             )),
@@ -217,6 +225,14 @@ impl ReplacedSweep {
             "the {origin}'s whole sweep is replaced, which drops {names}; {advice}"
         ))
     }
+}
+
+/// The warning for a job file's variable that the program gets in place of a column.
+fn hidden_column(name: &str) -> String {
+    format!(
+        "warning: `{{{name}}}` is the variable, but `show` and `tasks.csv` have the rows' values of `{name}`; write \
+         `{{row.{name}}}` for the column of this name, or use `--set {name}=VALUE` to change the rows too"
+    )
 }
 
 /// The column that a variable's former value used, and its new value doesn't.

@@ -1,5 +1,5 @@
-//! A variable that has the name of a swept value or a column. If it stands for the column, the rows get its value, so that
-//! they say what the tasks run with.
+//! A variable that has the name of a swept value or a column. If it stands for the column, `--set` changes the rows too, so
+//! that they say what the tasks run with. The file's own value only gets a warning: the names may be equal by chance.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -66,7 +66,7 @@ struct TaskKeys {
     shared: Option<IgnoredAny>,
 }
 
-/// Fixes the job's columns that variables stand for, and returns the names of all its columns as far as they are known.
+/// Fixes the job's columns that `--set` names, and returns the names of all its columns as far as they are known.
 ///
 /// | The variable | Stands for the column |
 /// |---|---|
@@ -105,10 +105,13 @@ pub fn reconcile(job: &mut Job<'_>, surroundings: &Surroundings<'_>) -> Vec<Stri
             continue;
         }
 
-        // The command line overrides the file, so its sweep takes the place of the file's variable.
-        let is_set = surroundings.is_set(name);
-        if !is_set && surroundings.is_swept_by_command_line(name) {
-            kept_placeholders.insert(name.to_owned());
+        if !surroundings.is_set(name) {
+            // The command line overrides the file, so its sweep takes the place of the file's variable.
+            if surroundings.is_swept_by_command_line(name) {
+                kept_placeholders.insert(name.to_owned());
+            } else {
+                job.options.overrides.hiding_variables.push(name.to_owned());
+            }
             continue;
         }
 
@@ -124,10 +127,10 @@ pub fn reconcile(job: &mut Job<'_>, surroundings: &Surroundings<'_>) -> Vec<Stri
         }
 
         let is_used = has_both_meanings || of_program.was_used(name) || of_outputs.was_used(name);
-        let by = match (is_set, is_used) {
-            (true, true) => FixedBy::Set,
-            (true, false) => FixedBy::UnusedSet,
-            (false, _) => FixedBy::FileVariable,
+        let by = if is_used {
+            FixedBy::Set
+        } else {
+            FixedBy::UnusedSet
         };
         job.options.overrides.fixed.push(Fixed {
             name: name.to_owned(),

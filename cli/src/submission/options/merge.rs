@@ -35,6 +35,7 @@ impl Merge for bool {
 impl Merge for Overrides {
     fn merge(mut self, below: Self) -> Self {
         self.fixed.extend(below.fixed);
+        self.hiding_variables.extend(below.hiding_variables);
         self.replaced_variables.extend(below.replaced_variables);
         self.replaced_sweep = self.replaced_sweep.or(below.replaced_sweep);
         self

@@ -32,7 +32,8 @@ impl Crossing {
 
         // The other values of a fixed name would only repeat the rows of its first.
         for axis in &mut axes {
-            if !zip && fixed.iter().any(|fixed| fixed.name == axis.name) {
+            let is_merged = |fixed: &Fixed| fixed.name == axis.name && fixed.merges_rows();
+            if !zip && fixed.iter().any(is_merged) {
                 axis.values = Values::List(vec![axis.values.json(0)]);
             }
         }

@@ -11,6 +11,8 @@ use crate::{submission::overrides::Fixed, view};
 #[derive(Default)]
 pub(super) struct Fixing {
     columns: Vec<Column>,
+    /// Whether rows that become equal are left out.
+    merges_rows: bool,
     collapsed: Collapsed,
 }
 
@@ -32,6 +34,7 @@ impl Fixing {
         };
 
         Self {
+            merges_rows: present.clone().any(Fixed::merges_rows),
             columns: present.map(column).collect(),
             collapsed: Collapsed::default(),
         }
@@ -62,7 +65,8 @@ impl Fixing {
             format!("{{{}}}", Vec::from_iter(members).join(","))
         };
 
-        let is_left_out = self.collapsed.leaves_out(&fixed_row, &replaced.join(","));
+        let is_left_out =
+            self.merges_rows && self.collapsed.leaves_out(&fixed_row, &replaced.join(","));
         (!is_left_out).then_some(Cow::Owned(fixed_row))
     }
 

@@ -58,16 +58,21 @@ fn set_fixes_a_column_of_a_sheet_or_of_an_earlier_job() {
 }
 
 #[test]
-fn a_variable_changes_the_rows_only_if_it_stands_for_the_column() {
+fn a_variable_changes_the_rows_only_if_it_is_set_and_stands_for_the_column() {
     let file = |command: &str| format!("vars.lr = 0.5\n[[job]]\n{SWEEP}\ncommand = [{command}]");
 
     let hidden = job(&file("'x', '{lr}', '{seed}'"), &[], &Options::default());
-    assert_eq!(hidden.first_rows, FIXED_ROWS);
+    assert_eq!(hidden.spec.command, ["x", "0.5", "{seed}"]);
+    assert_eq!(hidden.first_rows[0], r#"{"lr":0.1,"seed":0}"#);
     assert!(
         hidden.notes[0].contains("write `{row.lr}`"),
         "{:?}",
         hidden.notes
     );
+
+    let text = file("'x', '{lr}', '{seed}'");
+    let set = job(&text, &[("lr", "0.5")], &Options::default());
+    assert_eq!(set.first_rows, FIXED_ROWS);
 
     let both = job(&file("'x', '{lr}', '{row.lr}'"), &[], &Options::default());
     assert_eq!(both.spec.command, ["x", "0.5", "{row.lr}"]);
@@ -110,7 +115,8 @@ fn env_fixes_the_column_that_only_its_variable_used() {
         |command: &str| format!("[[job]]\n{SWEEP}\nenv.LR = '{{lr}}'\ncommand = [{command}]");
 
     let fixed = job(&file("'x', '{seed}'"), &[], &options);
-    assert_eq!(fixed.first_rows, FIXED_ROWS);
+    assert_eq!(fixed.first_rows[..2], FIXED_ROWS);
+    assert_eq!(fixed.first_rows[2], FIXED_ROWS[0], "no task is left out");
     assert_eq!(fixed.spec.env["LR"], "{lr}");
 
     let split = job(&file("'x', '{seed}', '{lr}'"), &[], &options);
