@@ -90,6 +90,7 @@ impl Transition<'_> {
         extra.reason = Some(SET_ASIDE_REASON.into());
         extra.stopped_ms = Some(wall_ms);
         extra.waiting_since_ms = None;
+        extra.stalled_by = None;
         extra.gang = None;
 
         let count = job.tasks.count();
