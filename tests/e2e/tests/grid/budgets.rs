@@ -80,7 +80,9 @@ fn a_requeued_drivers_children_use_the_allowance_and_then_all_wait_for_the_budge
         $mg submit --hold --cpus 0.5 -- sh -c '[ $MILLGRID_ATTEMPT != 1 ] || exec sleep 600' > child
         echo started >> attempts
         $mg wait $(cat child)"#;
-    let driver = grid.submit_shell(&["--cpus", "0.5", "--env", &variable], script);
+    let work = grid.work().display().to_string();
+    let options = ["--cpus", "0.5", "--chdir", &work, "--env", &variable];
+    let driver = grid.submit_shell(&options, script);
     grid.wait_for_lines("attempts", 1, SHORT_TIMEOUT);
     grid.shell(&format!("millgrid job requeue {driver}")).ok();
     grid.wait_for_lines("attempts", 2, SHORT_TIMEOUT);

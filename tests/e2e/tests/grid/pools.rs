@@ -157,7 +157,8 @@ fn a_job_that_needs_the_whole_shared_limit_lets_others_pass_until_it_can_start()
     let program = grid.bare_command().get_program().to_owned();
     let variable = format!("mg={}", program.to_str().unwrap());
     let script = "until [ -e go ]; do sleep 0.1; done; $mg run --time 1h -- true";
-    let driver = grid.submit_shell(&["--env", &variable], script);
+    let work = grid.work().display().to_string();
+    let driver = grid.submit_shell(&["--chdir", &work, "--env", &variable], script);
     grid.wait_for_state(driver, "running", SHORT_TIMEOUT);
 
     let large = grid.submit(&["--cpus", "8", "--", "true"]);
