@@ -70,7 +70,7 @@ fn what_has_moved_is_read_as_before() {
         get(other),
         get(99),
     ];
-    let before: Vec<_> = requests
+    let mut before: Vec<_> = requests
         .iter()
         .map(|request| grid.ask(request.clone()))
         .collect();
@@ -79,6 +79,13 @@ fn what_has_moved_is_read_as_before() {
     grid.settle();
     assert!(grid.state().gone(job).is_some());
     assert!(grid.state().gone(other).is_none());
+
+    // The one difference is that the job says that it can't be retried.
+    let Ok(Response::Job(moved)) = &mut before[0] else {
+        panic!("{:?}", before[0])
+    };
+    assert_eq!(moved.retry_obstacle, "");
+    moved.retry_obstacle = format!("job {job} has moved to the history and can't be retried");
     for (request, before) in requests.iter().zip(before) {
         assert_eq!(grid.ask(request.clone()), before, "{request:?}");
     }

@@ -108,6 +108,8 @@ fn a_retry_names_the_dependents_that_have_moved_to_the_history() {
     grid.apply(submit(vec![plain()]));
     grid.apply(submit(vec![after(1, DependencyCondition::Success)]));
     grid.run_all(1, 0);
+    // An owner's newest job never moves.
+    grid.apply(submit(vec![plain()]));
 
     // The retry between the cut and its settlement keeps the first job in the state.
     grid.apply(C::SetHistory(SetHistory {
