@@ -134,9 +134,11 @@ pub enum Feature {
     Destinations,
     /// A result belongs to one attempt, and neither a retry nor a cancel destroys it.
     AttemptResults,
-    /// Retries and changes of a job pass the admission of a submit. Claims count against quotas and licenses, and a full
-    /// table of roles, revocations or prices accepts a change that doesn't add to it.
+    /// Retries and changes of a job pass the admission of a submit.
     OneAdmission,
+    /// Limits count exactly what they bound: claims count against quotas and licenses, and a full table of roles,
+    /// revocations or prices accepts a change that doesn't add to it.
+    ExactLimits,
     /// Every end of a job enters the outboxes, and stays there through a retry or a removal.
     EveryEnd,
     /// One owner's jobs don't move another owner's failed or skipped jobs to the history.
@@ -199,6 +201,7 @@ impl Feature {
             | Self::ResultsLabel => 9,
             Self::AttemptResults
             | Self::OneAdmission
+            | Self::ExactLimits
             | Self::EveryEnd
             | Self::FairRetention
             | Self::SharedLimitReservations

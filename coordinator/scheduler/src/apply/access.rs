@@ -153,7 +153,7 @@ impl State {
     fn admit_role_grant(&self, binding: &RoleBinding) -> Result<(), Rejection> {
         check_role(self, binding.role(), &binding.queue)?;
 
-        let is_repeat = self.has(Feature::OneAdmission) && self.has_binding(binding);
+        let is_repeat = self.has(Feature::ExactLimits) && self.has_binding(binding);
         let count = self.access.roles.len();
         if !is_repeat && count >= limits::ROLES {
             let message = format!("there are {count} roles, which is the limit");
@@ -214,7 +214,7 @@ impl State {
             .hint(hint));
         }
 
-        let is_repeat = self.has(Feature::OneAdmission) && is_revoked;
+        let is_repeat = self.has(Feature::ExactLimits) && is_revoked;
         let count = revocations.len();
         if !set.lifted && !is_repeat && count >= limits::REVOCATIONS {
             let message = format!("there are {count} revocations, which is the limit");

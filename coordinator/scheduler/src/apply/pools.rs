@@ -158,7 +158,7 @@ impl State {
             set.removed_prices.iter().any(|removed| removed == name)
                 && set.prices.iter().all(|price| price.instance_type != name)
         };
-        let removed = if self.has(Feature::OneAdmission) {
+        let removed = if self.has(Feature::ExactLimits) {
             before.prices.keys().filter(|name| is_removed(name)).count()
         } else {
             0

@@ -317,7 +317,7 @@ impl<'s> Review<'s> {
         *load = load.with(shape, count);
         *self.claim_counts.entry(claimant).or_default() += count;
 
-        if self.state.has(Feature::OneAdmission) {
+        if self.state.has(Feature::ExactLimits) {
             let owner_load = self.owner_load(job).with(shape, count);
             self.owner_loads.insert(OwnerInQueue::of(job), owner_load);
 
