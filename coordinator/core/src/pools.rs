@@ -127,6 +127,7 @@ impl Pools {
             let supplies = self.needs.supplies(context, &looks);
             self.oversized
                 .drain(context, &mut self.needs, &looks, &supplies);
+            launches::reserve(context, &self.needs);
             launches::clear(context, &mut self.needs, &looks);
             // One command takes the next machine numbers, so a look starts machines for one purpose.
             if !launches::start(context, &mut self.needs, &looks, false)

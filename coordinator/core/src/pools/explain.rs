@@ -162,9 +162,13 @@ fn beyond_shared_limit(pool: &Pool, suited: &[Pool], nodes: u32) -> Option<(Stri
             "it can never start under the shared limit `{name}` of {most} cpus: it needs machines with {needed}"
         )
     } else {
-        format!(
+        let mut detail = format!(
             "the pools under the shared limit `{name}` have {used} of {most} cpus, and it needs machines with {needed}"
-        )
+        );
+        if suited.iter().all(|other| other.metrics) {
+            detail += "; no machine makes way for a pool in metrics mode, so other work can keep it waiting";
+        }
+        detail
     };
     let advice = format!(
         "raise the limit with `millgrid pool set {} --shared-limit {name}=CPUS`",

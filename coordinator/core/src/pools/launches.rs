@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::internal::{AbandonLaunch, MachinePurpose, StartMachines, command::Command};
+use proto::internal::{
+    AbandonLaunch, ChangeReservations, MachinePurpose, StartMachines, command::Command,
+};
 use scheduler::{GangDemand, MachineView, Offer, WantedLaunch};
 
 use super::{
@@ -112,6 +114,19 @@ impl Launches {
             }
         }
     }
+}
+
+/// Proposes the reservation that the survey has found, if there is one.
+pub(super) fn reserve(context: &mut Context, needs: &Needs) {
+    let Some(reservation) = needs.gangs().new_reservation.clone() else {
+        return;
+    };
+
+    let change = ChangeReservations {
+        added: vec![reservation],
+        ..ChangeReservations::default()
+    };
+    context.propose_urgent(Command::ChangeReservations(change), Waiter::Nobody);
 }
 
 /// Clears the machines that are in the way of other machines.

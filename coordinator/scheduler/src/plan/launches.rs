@@ -9,6 +9,8 @@ mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proto::internal::Reservation;
+
 use self::{sources::sources_of, survey::Survey};
 use crate::{State, job::Job};
 
@@ -29,7 +31,7 @@ pub struct Offer {
 }
 
 /// What the waiting multi-node jobs, and the reservations under shared limits, need of the pools.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct GangDemand {
     /// The machines to start, the most urgent first.
     pub launches: Vec<WantedLaunch>,
@@ -39,6 +41,8 @@ pub struct GangDemand {
     pub held: BTreeMap<String, u32>,
     /// Idle machines that must go so that a pool has room for a job, each with that job.
     pub displaced: Vec<(String, u64)>,
+    /// A reservation to store. Plans can't find it, because only the fleet has named its zone.
+    pub new_reservation: Option<Reservation>,
 }
 
 /// Machines that are to be started together.

@@ -28,7 +28,13 @@ use self::{
     start::{Clock, NO_TIME_LIMIT, Start},
 };
 pub(super) use self::{allowance::UNLIMITED, shared_limit::LimitRoom};
-use super::{Planner, gangs::Site, grants::Allotment, lanes::Head, worker::ReservedCapacity};
+use super::{
+    Planner,
+    gangs::{Site, SiteName},
+    grants::Allotment,
+    lanes::Head,
+    worker::ReservedCapacity,
+};
 use crate::{
     limits,
     resources::{
@@ -247,7 +253,7 @@ impl<'s> Planner<'s> {
         let holder = self.contender(head.job_id(), head.requirements());
         if self.reservation_of(holder.job).is_some() {
             self.count_try(&holder);
-        } else if let Some(new) = self.new_reservation(holder, head.grown) {
+        } else if let Some(new) = self.new_reservation(holder, head.grown, None) {
             self.overtake(&new);
             self.hold(new);
         }
@@ -262,11 +268,23 @@ impl<'s> Planner<'s> {
         has_expected_start
     }
 
+    /// The reservation that a job without one may make in a site without workers, if machines must make way for it there.
+    pub(super) fn reservation_behind_limit(
+        &mut self,
+        holder: Contender<'s>,
+        site: SiteName<'s>,
+    ) -> Option<Reservation> {
+        let new = self.new_reservation(holder, None, Some(site))?;
+        new.choice.is_behind_limit.then(|| new.to_stored())
+    }
+
     /// The reservation for a job that has none yet. `None` if it needs none, may have none, or there is nothing to reserve.
+    /// The `offered` site is used if the job has no other.
     fn new_reservation(
         &mut self,
         holder: Contender<'s>,
         grown: Option<u32>,
+        offered: Option<SiteName<'s>>,
     ) -> Option<PlannedReservation<'s>> {
         // A job for which machines were started doesn't defer to the other jobs of its queue.
         let has_launch = holder.is_multi_node() && self.launch_site(holder.job).is_some();
@@ -285,7 +303,7 @@ impl<'s> Planner<'s> {
             return None;
         }
 
-        let sites = self.sites_to_reserve(&holder, stage, &earlier)?;
+        let sites = self.sites_to_reserve(&holder, stage, &earlier, offered)?;
         self.count_try(&holder);
 
         let clock = self.clock(&holder, self.state.time_ms);
@@ -376,13 +394,18 @@ impl<'s> Planner<'s> {
         holder: &Contender<'s>,
         stage: Stage,
         earlier: &[Rc<PlannedReservation>],
+        offered: Option<SiteName<'s>>,
     ) -> Option<Vec<Site<'s>>> {
         let mut sites = self.sites_for(holder, None);
         if sites.is_empty() && stage < Stage::Workers && self.pool_grows_for(holder) {
             return Some(sites);
         }
         if sites.is_empty() {
-            sites.extend(self.site_behind_limit(holder));
+            let offered = offered.map(|name| Site {
+                name,
+                workers: Vec::new(),
+            });
+            sites.extend(offered.or_else(|| self.site_behind_limit(holder)));
         }
 
         // A site in which an earlier job of the queue will start soon is left to that job.

@@ -197,6 +197,10 @@ impl<'s> Survey<'s> {
             return self.clear_limit(&reservation.holder, room);
         }
 
+        if reservation.is_none() && zones.iter().all(|zone| zone.all == 0) {
+            self.reserve_in_offered_zone(&contender, &options);
+        }
+
         // Without a reservation, a job waits for the machines that a zone has, if they are enough.
         let is_short_everywhere = zones.iter().all(|zone| zone.all < nodes);
         let may_choose_site = reserved_site.is_none() && is_short_everywhere;

@@ -42,7 +42,7 @@ pub(in crate::plan) struct Choice {
     /// Present if the site's pool has a shared limit.
     pub limit_room: Option<LimitRoom>,
     /// A shared limit has room for the job only once other machines have stopped.
-    is_behind_limit: bool,
+    pub is_behind_limit: bool,
 }
 
 #[derive(Debug, Clone)]

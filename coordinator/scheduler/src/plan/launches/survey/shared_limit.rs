@@ -1,7 +1,7 @@
 //! Carries out a reservation under a shared limit once it waits for no more tasks: the reserved machines stop, and their CPUs
 //! are kept for the job's own.
 
-use super::Survey;
+use super::{LaunchOption, Survey};
 use crate::plan::{
     WantedLaunch,
     reservations::{Contender, LimitRoom, PlannedReservation},
@@ -13,7 +13,28 @@ pub(super) fn ready_room<'r>(reservation: &'r PlannedReservation) -> Option<&'r 
     (!reservation.choice.awaits_tasks && room.machines > 0).then_some(room)
 }
 
-impl Survey<'_> {
+impl<'s> Survey<'s> {
+    /// Finds the first reservation of a job that needs a certain zone, in which no pool has a worker for it. Plans keep it up
+    /// from then on.
+    pub(super) fn reserve_in_offered_zone(
+        &mut self,
+        job: &Contender<'s>,
+        options: &[LaunchOption<'s>],
+    ) {
+        for LaunchOption { source, .. } in options {
+            if self.demand.new_reservation.is_some() {
+                return;
+            }
+
+            let in_any_zone = source.pool.next_worker(&source.offer.pool, source.group);
+            let needs_zone = job.requirements.shape_on(&in_any_zone).is_none();
+            if needs_zone {
+                self.demand.new_reservation =
+                    self.planner.reservation_behind_limit(*job, source.site());
+            }
+        }
+    }
+
     /// The turn of a single task that has reserved room under a shared limit.
     pub(super) fn serve_task(&mut self, id: u64) {
         let Some(reservation) = self.planner.reservation_of(id).cloned() else {
