@@ -273,6 +273,12 @@ pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Optio
                     };
                 }
             }
+            Some(command::Command::RetryTasks(retry)) if plant == Plant::WaitForgotten => {
+                retry.wait_again_for.clear()
+            }
+            Some(command::Command::StartMachines(start)) if plant == Plant::ThrottlingCharged => {
+                repeats.push(spending::name_unstarted_machine(start));
+            }
             Some(other) => {
                 repeats.extend(
                     reservations::tamper(plant, other, state).map(|next| Command {

@@ -59,6 +59,20 @@ pub struct Figures {
     pub exempt_grants: u64,
     /// Budgets whose period ended.
     pub resets: u64,
+    /// Machines that made way for another job's.
+    pub displaced: u64,
+    /// Allowances that were used up while tasks ran on them.
+    pub used_up_allowances: u64,
+    /// Attempts that a budget asked to stop.
+    pub budget_stops: u64,
+    /// Times that a job was held at its cost limit.
+    pub cost_stops: u64,
+    /// Attempts that ran a later revision of their job.
+    pub revised: u64,
+    /// Jobs that started after a retry had made them wait for a dependency again.
+    pub waited_again: u64,
+    /// Ends that were sent after their job had been retried or removed.
+    pub sent_after_change: u64,
     /// Changes of leader.
     pub leaders: u64,
 }
@@ -94,6 +108,13 @@ impl AddAssign for Figures {
         self.nested += other.nested;
         self.exempt_grants += other.exempt_grants;
         self.resets += other.resets;
+        self.displaced += other.displaced;
+        self.used_up_allowances += other.used_up_allowances;
+        self.budget_stops += other.budget_stops;
+        self.cost_stops += other.cost_stops;
+        self.revised += other.revised;
+        self.waited_again += other.waited_again;
+        self.sent_after_change += other.sent_after_change;
         self.leaders += other.leaders;
     }
 }
@@ -112,7 +133,9 @@ impl fmt::Display for Figures {
              {} twice; {} fenced; {} reads checked; {} digests equal, {} of whole states; {} minutes fair, {} repaid; \
              {} jobs moved to the history, {} reads of it, {} segments fetched; {} disks lost, {} \
              replaced; {} jobs removed, {} requeues, {} events sent; {} multi-node grants, {} evictions, {} slots \
-             run, {} launches, {} nested jobs; {} exempt grants, {} budgets reset; {} leaders",
+             run, {} launches, {} nested jobs; {} exempt grants, {} budgets reset; {} machines displaced, \
+             {} allowances used up, {} budget stops, {} cost limits reached; {} revised attempts, {} waited again, \
+             {} sent after a change; {} leaders",
             self.seeds,
             self.simulated_ms as f64 / 60_000.0,
             self.faults.len(),
@@ -142,6 +165,13 @@ impl fmt::Display for Figures {
             self.nested,
             self.exempt_grants,
             self.resets,
+            self.displaced,
+            self.used_up_allowances,
+            self.budget_stops,
+            self.cost_stops,
+            self.revised,
+            self.waited_again,
+            self.sent_after_change,
             self.leaders,
         )
     }

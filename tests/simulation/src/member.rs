@@ -45,6 +45,8 @@ pub(crate) struct Member {
     pub(crate) clock_off_ms: i64,
     /// The newest rules that the member's release follows.
     pub(crate) newest_rules: u32,
+    /// The machine's memory, if a scenario has fixed it.
+    pub(crate) memory_bytes: Option<u64>,
     /// The segments of the history on this member's disk.
     pub(crate) segments: BTreeMap<u32, Bytes>,
     /// The segments that were on the lost disk. Like that disk, they count until its replacement votes.
@@ -186,10 +188,10 @@ impl Member {
         (settings.accounting, settings.accounting_tasks) =
             (sends_ends, sends_ends && random.chance(300));
         // Seeds with an outbox also run short of memory, by a limit that changes with each restart.
-        settings.memory_bytes = if sends_ends {
-            random.between(512 << 10, 2 << 20)
-        } else {
-            0
+        settings.memory_bytes = match self.memory_bytes {
+            Some(bytes) => bytes,
+            None if sends_ends => random.between(512 << 10, 2 << 20),
+            None => 0,
         };
         settings.members.clone_from(&members.voters);
         settings.leaving.clone_from(&members.voters_outgoing);

@@ -11,6 +11,7 @@ mod evictions;
 mod fairness;
 mod gangs;
 pub(crate) mod outbox;
+mod overruns;
 mod schedules;
 
 use std::{
@@ -20,12 +21,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use proto::internal::{DefinitionId, Entry, command::Command};
+use proto::internal::{DefinitionId, command::Command};
 use proto::v1::{AttemptKey, Cause, JobState};
-use scheduler::{Applied, Archive, Detail, End, Event, Instruction, State};
+use scheduler::{Archive, Detail, End, Event, Feature, Instruction, State};
 use worker_core::Key;
 
-pub(crate) use self::budgets::{MAX_COST_LABEL, PARENT_LABEL, SHARED_CPUS};
+pub(crate) use self::budgets::{MAX_COST_LABEL, PARENT_LABEL, SHARED_CPUS, covers};
 use self::{
     attempts::Ends,
     fairness::{Fairness, Verdict},
@@ -69,6 +70,12 @@ pub(crate) struct Oracle {
     pub(crate) checks_spending: bool,
     ledger: costs::Ledger,
     limits: budgets::Limits,
+    /// By spent budget: the tasks that have started in spite of it.
+    overruns: BTreeMap<String, overruns::Overrun>,
+    /// The dependencies for which a retry has made a job wait again, until the job starts.
+    awaited_again: BTreeMap<u64, Vec<u64>>,
+    /// An invariant that is checked although the grid's rules don't promise it yet, because that is the planted bug.
+    pub(crate) assumed: Option<&'static str>,
     /// The revision of a job definition that each body became.
     definitions: BTreeMap<Bytes, DefinitionId>,
     /// The fairness check of the saturated queues, where there are any.
@@ -111,6 +118,9 @@ impl Oracle {
             checks_spending: false,
             ledger: costs::Ledger::default(),
             limits: budgets::Limits::default(),
+            overruns: BTreeMap::new(),
+            awaited_again: BTreeMap::new(),
+            assumed: None,
             definitions: BTreeMap::new(),
             fairness: workload
                 .saturation()
@@ -138,6 +148,11 @@ impl Oracle {
     pub(crate) fn violated(&mut self, invariant: &'static str, detail: String) {
         self.violation
             .get_or_insert(Violation { invariant, detail });
+    }
+
+    /// Whether an invariant that came with a feature of the rules must hold.
+    pub(crate) fn promises(&self, invariant: &str, feature: Feature) -> bool {
+        self.state.has(feature) || self.assumed == Some(invariant)
     }
 
     pub(crate) fn leads(&mut self, term: u64, member: u64, figures: &mut Figures) {
@@ -283,8 +298,28 @@ impl Oracle {
             Verdict::Unfair(detail) => self.violated("F1", detail),
         }
         let before = self.checks_spending.then(|| self.state.clone());
+        let is_repeat: Vec<bool> = entry
+            .commands
+            .iter()
+            .map(|one| {
+                one.command
+                    .as_ref()
+                    .is_none_or(|command| self.state.was_answered(command))
+            })
+            .collect();
         let applied = self.state.apply(index, &entry);
-        self.note_ends(&applied.events);
+
+        let mut accepted = Vec::new();
+        for ((one, outcome), is_repeat) in
+            entry.commands.iter().zip(&applied.outcomes).zip(is_repeat)
+        {
+            if outcome.is_ok() && !is_repeat {
+                accepted.extend(&one.command);
+            }
+        }
+
+        self.note_ends(&accepted, &applied.events);
+        self.check_waiting_again(&applied.events, figures);
         for (command, outcome) in entry.commands.iter().zip(&applied.outcomes) {
             match &command.command {
                 Some(Command::RetryTasks(retry)) if outcome.is_ok() => {
@@ -333,7 +368,7 @@ impl Oracle {
         self.check_evictions(&entry, &applied.events, figures);
         self.check_slots(now_us, &entry, &applied.events, figures);
         if let Some(before) = before {
-            self.check_spending(&before, &entry, &applied, figures);
+            self.check_spending(&before, &accepted, &applied.events, figures);
         }
         self.check_definitions(&entry, &applied);
         for outcome in applied.outcomes.iter().flatten() {
@@ -360,22 +395,15 @@ impl Oracle {
     fn check_spending(
         &mut self,
         before: &State,
-        entry: &Entry,
-        applied: &Applied,
+        accepted: &[&Command],
+        events: &[Event],
         figures: &mut Figures,
     ) {
-        let results = entry
-            .commands
-            .iter()
-            .zip(&applied.outcomes)
-            .filter(|(_, outcome)| outcome.is_ok());
-        let commands = results.filter_map(|(command, _)| command.command.as_ref());
-        let accepted: Vec<&Command> = commands
-            .filter(|command| !before.was_answered(command))
-            .collect();
-        self.check_grants(before, &accepted, &applied.events, figures);
-        self.check_costs(&accepted, &applied.events, figures);
-        self.check_limits(&accepted);
+        self.check_grants(before, accepted, events, figures);
+        self.charge_overruns(before);
+        self.check_costs(accepted, events, figures);
+        self.check_overruns(accepted, events, figures);
+        self.check_limits(accepted, figures);
     }
 
     /// Passes grants and releases to the fairness check.

@@ -58,6 +58,22 @@ pub enum Plant {
     MachinesReplaced,
     /// Explanations come from a state that is half a minute old.
     StaleExplanation,
+    /// The machines in the way of a job under a shared limit are drained.
+    LimitDrained,
+    /// No pool grows while a job waits for room under a shared limit.
+    LimitFrozen,
+    /// As under rules 9, no job reserves room under a shared limit.
+    LimitUnreserved,
+    /// As under rules 9, the children of running tasks exceed a budget without bound.
+    AllowanceIgnored,
+    /// As under rules 9, a task runs on although a budget blocks its child.
+    DriverLeftWaiting,
+    /// A machine counts as launched from its request on.
+    ThrottlingCharged,
+    /// As under rules 9, a retry or a removal loses the ends that wait to be sent.
+    EndsOverwritten,
+    /// A retry's order to wait for a dependency again gets lost on the way into the log.
+    WaitForgotten,
     /// A new leader starts all budgets from zero.
     SpendingLost,
     /// A new leader charges everything double.
@@ -85,9 +101,20 @@ impl Plant {
             || self.needs_shared_grid()
     }
 
-    /// Whether the bug is one of reserved room, which [`crate::Scenario::SharedGrid`] checks.
+    /// Whether the bug shows only in [`crate::Scenario::SharedGrid`].
     pub(crate) fn needs_shared_grid(self) -> bool {
-        (Self::ReservationUnyielding..=Self::StaleExplanation).contains(&self)
+        (Self::ReservationUnyielding..=Self::WaitForgotten).contains(&self)
+    }
+
+    /// For a bug that consists in staying at rules 9: the invariant that is checked as if the grid had risen.
+    pub(crate) fn invariant_beyond_rules_9(self) -> Option<&'static str> {
+        match self {
+            Self::LimitUnreserved => Some("R5"),
+            Self::AllowanceIgnored => Some("B5"),
+            Self::DriverLeftWaiting => Some("B6"),
+            Self::EndsOverwritten => Some("events"),
+            _ => None,
+        }
     }
 
     /// Whether the bug shows only with multi-node jobs, preemption or schedules.

@@ -41,7 +41,7 @@ impl Scenario {
     pub(crate) fn play(self, world: &mut World, slots: u64) -> Result<(), Stopped> {
         let is_ready = |world: &World| {
             let state = &world.oracle.state;
-            state.rules_version() == scheduler::NEWEST_RULES
+            state.rules_version() == world.members[0].newest_rules
                 && state.sessions().len() == world.workers.len()
         };
         world.until("all workers have joined", MINUTE_US, is_ready)?;

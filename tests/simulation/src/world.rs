@@ -20,7 +20,12 @@ use proto::v1::AttemptKey;
 use scheduler::State;
 use worker_core::{Key, keeper::Table};
 
-pub(crate) use self::{disks::Renewal, history::SegmentEvent, script::Stopped};
+pub(crate) use self::{
+    disks::Renewal,
+    history::SegmentEvent,
+    script::Stopped,
+    spending::{PRICE, UNIT_NANOS},
+};
 use self::{script::LeaderKills, watch::Watch};
 use crate::{
     call::{Calls, Origin, ToCaller, ToLeader},
@@ -200,7 +205,11 @@ pub struct World {
     /// Whether this seed has removals, requeues and an outbox.
     has_extras: bool,
     /// The destination that takes nothing until all other work is done.
-    stalled: Option<proto::v1::Destination>,
+    pub(crate) stalled: Option<proto::v1::Destination>,
+    /// The share of the fleet's calls in which it throttles the starts.
+    pub(crate) throttling_permille: u64,
+    /// The refusal of a scenario's last call.
+    refusal: Option<proto::internal::Refusal>,
     /// Whether this seed has multi-node jobs, preemption and schedules.
     has_features: bool,
     /// Whether this seed has priced pools, budgets and job definitions.
@@ -280,13 +289,21 @@ impl World {
                 ..Worker::new(number, 2, 0)
             })
             .collect();
-        Self::of(
+        let mut world = Self::of(
             Random::new(seed),
             Member::founders(),
             workers,
             Workload::Scripted,
             plant,
-        )
+        );
+
+        world.oracle.assumed = plant.and_then(Plant::invariant_beyond_rules_9);
+        if world.oracle.assumed.is_some() {
+            for member in &mut world.members {
+                member.newest_rules = 9;
+            }
+        }
+        world
     }
 
     fn of(
@@ -323,6 +340,8 @@ impl World {
             peaceful: false,
             has_extras: false,
             stalled: None,
+            throttling_permille: 0,
+            refusal: None,
             has_features: false,
             has_spending: false,
             ambush: None,

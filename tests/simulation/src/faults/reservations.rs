@@ -2,7 +2,8 @@
 
 use proto::{
     internal::{
-        ChangeReservations, CreateQueue, Reservation, SetQueue, StartMachines, command::Command,
+        ChangeReservations, CreateQueue, DrainWorker, Reservation, SetQueue, StartMachines,
+        command::Command,
     },
     v1::report_item::Item,
 };
@@ -85,7 +86,31 @@ pub(super) fn tamper(plant: Plant, command: &mut Command, state: &State) -> Opti
                 ..Default::default()
             }));
         }
+        (Plant::LimitDrained, Command::ChangeReservations(change)) => {
+            let in_pool = change
+                .added
+                .iter()
+                .find(|one| is_in_limited_pool(one, state))?;
+            let session = state.session(*in_pool.sessions.first()?)?;
+            return Some(Command::DrainWorker(DrainWorker {
+                worker: session.worker,
+                ..DrainWorker::default()
+            }));
+        }
+        (Plant::LimitFrozen, Command::StartMachines(start)) => {
+            let is_awaited = reservations
+                .iter()
+                .any(|one| is_in_limited_pool(one, state));
+            if is_awaited && start.job_id == 0 {
+                start.count = 0;
+            }
+        }
         _ => {}
     }
     None
+}
+
+fn is_in_limited_pool(reservation: &Reservation, state: &State) -> bool {
+    let pool = state.pool(&reservation.pool);
+    pool.is_some_and(|pool| pool.shared_limit.is_some())
 }

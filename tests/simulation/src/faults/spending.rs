@@ -1,7 +1,9 @@
 //! The planted bugs of budgets, cost limits and job definitions.
 
 use proto::{
-    internal::{self, DeleteBudget, Entry, SetBudget, SetPool, command::Command},
+    internal::{
+        self, DeleteBudget, Entry, NameMachine, SetBudget, SetPool, StartMachines, command::Command,
+    },
     v1::{Budget, JobSpec, ParentTask},
 };
 use scheduler::{Instruction, State};
@@ -45,6 +47,21 @@ pub(super) fn tamper(plant: Plant, entry: &mut Entry, state: &State) {
                 .into_iter()
                 .map(|one| internal::Command { command: Some(one) }),
         );
+    }
+}
+
+/// Tells the log that the first machine of a request exists.
+pub(super) fn name_unstarted_machine(start: &StartMachines) -> internal::Command {
+    let machine = format!("{}-{}", start.pool, start.first);
+    let name = NameMachine {
+        pool: start.pool.clone(),
+        group: start.group.clone(),
+        worker: machine.clone(),
+        machine,
+    };
+
+    internal::Command {
+        command: Some(Command::NameMachine(name)),
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use proto::v1::{Cause, DependencyCondition, JobSpec, JobState, TaskState};
-use scheduler::End;
+use scheduler::{End, Event};
 use worker_core::{Key, Task};
 
 use super::{Oracle, is_over};
@@ -159,6 +159,32 @@ impl Oracle {
                         edge.job_id
                     ),
                 );
+            }
+        }
+    }
+
+    /// Notes that a client's retry of an ended job, which is about to be sent, makes it wait for other jobs again.
+    pub(crate) fn expect_waiting_again(&mut self, job: u64, dependencies: Vec<u64>) {
+        self.awaited_again.insert(job, dependencies);
+    }
+
+    /// Such a job gets no grant until those jobs have ended again.
+    pub(super) fn check_waiting_again(&mut self, events: &[Event], figures: &mut Figures) {
+        for event in events {
+            let Event::Granted { key, .. } = event else {
+                continue;
+            };
+            let Some(dependencies) = self.awaited_again.remove(&key.job_id) else {
+                continue;
+            };
+
+            figures.waited_again += 1;
+            if let Some(open) = dependencies
+                .iter()
+                .find(|id| !self.state.job_has_ended(**id))
+            {
+                let detail = format!("job {} starts while job {open} runs again", key.job_id);
+                self.violated("I11", detail);
             }
         }
     }

@@ -41,11 +41,8 @@ impl Oracle {
                 continue;
             };
             for budget in &spent {
-                let covers = |job: &v1::Job| {
-                    ["", &*job.owner].contains(&&*budget.owner)
-                        && ["", &*job.queue].contains(&&*budget.queue)
-                };
-                let Some(job) = self.state.job(key.job_id).filter(covers) else {
+                let job = self.state.job(key.job_id);
+                let Some(job) = job.filter(|job| covers(budget, &job.owner, &job.queue)) else {
                     continue;
                 };
                 let parent = job.labels.get(PARENT_LABEL);
@@ -109,13 +106,16 @@ impl Oracle {
     }
 
     /// Checks the attempts and machines that an entry leaves running.
-    pub(super) fn check_limits(&mut self, accepted: &[&Command]) {
+    pub(super) fn check_limits(&mut self, accepted: &[&Command], figures: &mut Figures) {
         for command in accepted {
             match command {
                 Command::SetJob(set) => self
                     .limits
                     .max_costs
                     .extend(set.max_cost_nanos.map(|most| (set.job_id, most))),
+                Command::RetireMachine(retire) if retire.reason.ends_with("needs its place") => {
+                    figures.displaced += 1;
+                }
                 Command::StartMachines(start) => {
                     let cpu_milli = self
                         .state
@@ -157,6 +157,11 @@ impl Oracle {
     }
 }
 
+/// Whether a budget applies to an owner's jobs in a queue.
+pub(crate) fn covers(budget: &v1::Budget, owner: &str, queue: &str) -> bool {
+    ["", owner].contains(&&*budget.owner) && ["", queue].contains(&&*budget.queue)
+}
+
 /// Whether a budget is spent, and so is its allowance.
 fn has_used_allowance(state: &State, name: &str) -> bool {
     let Some(budget) = state.budget(name) else {
@@ -169,7 +174,7 @@ fn has_used_allowance(state: &State, name: &str) -> bool {
             .is_some_and(|nanos| budget.allowance_spent_nanos >= nanos)
 }
 
-fn changes(command: &Command, budget: &str) -> bool {
+pub(super) fn changes(command: &Command, budget: &str) -> bool {
     match command {
         Command::SetBudget(set) => set.name == budget,
         Command::DeleteBudget(delete) => delete.name == budget,

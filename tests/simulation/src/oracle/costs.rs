@@ -144,6 +144,17 @@ impl Oracle {
 }
 
 impl Ledger {
+    /// The billionths that an attempt costs in a millisecond; 0 unless it has started.
+    pub(super) fn rate_of(&self, key: &Key) -> f64 {
+        let started = self
+            .attempts
+            .get(key)
+            .filter(|attempt| attempt.started_ms.is_some());
+        started.map_or(0.0, |attempt| {
+            self.prices.get(&attempt.pool).unwrap_or(&0.0) * attempt.share
+        })
+    }
+
     fn cost_of_machines(&self, state: &State, span_ms: f64) -> Growth {
         let mut growth = Growth::default();
         for (name, price) in &self.prices {

@@ -1,19 +1,24 @@
-//! A shared grid: a pool, multi-node jobs, tiers, a guarantee, a queue limit, nested submits, cordons, agent restarts,
-//! failovers, a schedule and tasks without time limits, all in every seed. Module `audit` watches the reserved room.
+//! A shared grid: pools under a shared limit, multi-node jobs, tiers, a guarantee, a queue limit, nested submits, budgets,
+//! cost limits, retries, outboxes, a memory limit, cordons, agent restarts, failovers, a schedule and tasks without time
+//! limits, all in every seed. Module `audit` watches the jobs that wait.
 
 mod audit;
+mod budgets;
+mod drivers;
+mod pools;
+mod retries;
 mod work;
 
 use proto::{
     internal::call_request::Request,
     v1::{
         CancelJobRequest, Constraint, CordonWorkerRequest, DeleteScheduleRequest, Job, JobSpec,
-        PoolSettings, QueueSettings, SetPoolRequest, SetQueueRequest, UncordonWorkerRequest,
+        QueueSettings, SetQueueRequest, UncordonWorkerRequest,
     },
 };
 use scheduler::JobFilter;
 
-use self::audit::Audit;
+use self::{audit::Audit, budgets::Budgets, drivers::Drivers, retries::Retries};
 use super::{ENDLESS_SECONDS, SECOND_US, array, create_queue, task};
 use crate::{
     client::prost_duration,
@@ -23,13 +28,26 @@ use crate::{
 
 /// Shorter than some tasks, so that starts become unknown.
 const PATIENCE_MS: u64 = 20_000;
+/// The pool whose machines have the size of the fixed workers.
 const POOL: &str = "elastic";
+/// The pool whose one machine takes the whole shared limit.
+const LARGE_POOL: &str = "large";
+/// The queue of the jobs that try to escape budgets.
+const PAID: &str = "paid";
+/// The jobs of the mixed work. More follow, up to the maximum, until everything has happened that a seed must show.
+const MIN_JOBS: u64 = 40;
+const MAX_JOBS: u64 = 200;
+/// More unfinished jobs than this would be refused for lack of memory.
+const MAX_OPEN_JOBS: usize = 22;
 /// The queue with a limit on its running tasks.
 const LIMITED: &str = "limited";
 
 struct Grid<'w> {
     world: &'w mut World,
     audit: Audit,
+    budgets: Budgets,
+    drivers: Drivers,
+    retries: Retries,
 }
 
 pub(super) fn play(world: &mut World) -> Result<(), Stopped> {
@@ -37,11 +55,47 @@ pub(super) fn play(world: &mut World) -> Result<(), Stopped> {
     let mut grid = Grid {
         world,
         audit: Audit::default(),
+        budgets: Budgets::default(),
+        drivers: Drivers::default(),
+        retries: Retries::default(),
     };
     grid.set_up()?;
+    grid.whole_limit()?;
     grid.mixed_work()?;
     grid.endless_stream()?;
-    grid.fixed_demand()
+    grid.fixed_demand()?;
+
+    world.until("the outboxes are empty", 60 * SECOND_US, |world| {
+        world.outboxes_are_empty(None)
+    })
+}
+
+/// The things that have yet to happen in a seed. An invariant holds trivially if nothing exercises it.
+fn unexercised(world: &World) -> Vec<&'static str> {
+    let figures = &world.figures;
+    let faults = |kind| figures.faults.get(kind).copied().unwrap_or(0);
+
+    let counts = [
+        ("a machine makes way", figures.displaced),
+        ("a launch is throttled", faults("launch throttled")),
+        ("a multi-node job starts", figures.gangs),
+        ("a driver's child ends", figures.nested),
+        ("a driver is requeued", faults("driver requeued")),
+        ("a child starts under a spent budget", figures.exempt_grants),
+        ("an allowance is used up", figures.used_up_allowances),
+        ("a budget stops a task", figures.budget_stops),
+        ("a job reaches its cost limit", figures.cost_stops),
+        ("a later revision runs", figures.revised),
+        ("a job waits again", figures.waited_again),
+        ("a job is removed", figures.removed),
+        ("an end is sent after a change", figures.sent_after_change),
+        ("memory is short", world.oracle.state.moved_jobs()),
+    ];
+    counts
+        .into_iter()
+        .filter(|(_, count)| *count == 0)
+        .map(|(name, _)| name)
+        .collect()
 }
 
 fn open_jobs(world: &World) -> Vec<Job> {
@@ -74,14 +128,16 @@ impl Grid<'_> {
                 ..preemptible(-1)
             },
         )?;
-        create_queue(
-            world,
-            "high",
-            QueueSettings {
-                tier: Some(1),
-                ..plain
-            },
-        )?;
+        for name in ["high", PAID] {
+            create_queue(
+                world,
+                name,
+                QueueSettings {
+                    tier: Some(1),
+                    ..plain
+                },
+            )?;
+        }
         create_queue(
             world,
             "assured",
@@ -98,24 +154,8 @@ impl Grid<'_> {
                 ..plain
             },
         )?;
-        let machine = Some(world.workers[0].capacity);
-        let time = Some(prost_duration(5_000));
-        let settings = Some(PoolSettings {
-            max: Some(3),
-            machine,
-            boot: time,
-            idle: time,
-            backlog: time,
-            ..PoolSettings::default()
-        });
-        let request_id = POOL.to_owned();
-        let name = POOL.to_owned();
-        world.call(Request::SetPool(SetPoolRequest {
-            request_id,
-            name,
-            settings,
-            create: true,
-        }))?;
+        pools::create(world)?;
+        budgets::create_ample(world)?;
         world.call(Request::SetSchedule(every_minute(
             &world.clients[0].name,
             "minutes",
@@ -125,17 +165,67 @@ impl Grid<'_> {
 
     fn pass(&mut self, seconds: u64) -> Result<(), Stopped> {
         (0..seconds).try_for_each(|_| {
-            work::drive(self.world);
-            self.audit.look(self.world);
+            let jobs = open_jobs(self.world);
+            self.drivers.step(self.world);
+            self.audit.look(self.world, &jobs);
+            budgets::lift_cost_limits(self.world, &jobs);
+
+            self.budgets.step(self.world)?;
+            self.retries.step(self.world)?;
             self.world.pass(SECOND_US)
         })
+    }
+
+    /// A job needs the whole shared limit while one small machine is busy, and other jobs must still start there.
+    fn whole_limit(&mut self) -> Result<(), Stopped> {
+        let small = |name, queue, cpu_milli, seconds| JobSpec {
+            constraints: vec![work::in_pool(POOL)],
+            ..task(name, queue, cpu_milli, seconds)
+        };
+
+        let limit_s = [None, Some(41), Some(300)][self.world.random.below(3) as usize];
+        let first = self.world.submit(JobSpec {
+            time_limit: limit_s.map(|seconds| prost_duration(seconds * 1_000)),
+            ..small("in the way", "default", 1_000, 40)
+        })?;
+        self.pass_until("a small machine is busy", |world| {
+            world.oracle.starts(first, 0) > 0
+        })?;
+
+        self.world.submit(pools::large_task("first large", 3))?;
+        self.world
+            .submit(small("beside the way", "high", 1_000, 2))?;
+        self.world
+            .submit(small("needs a machine", "high", 2_000, 2))?;
+        self.pass(35)
     }
 
     fn mixed_work(&mut self) -> Result<(), Stopped> {
         let service = self
             .world
             .submit(task("service", "default", 1_000, ENDLESS_SECONDS))?;
-        for number in 0..40 {
+        self.budgets.is_active = true;
+        self.retries.is_active = true;
+
+        for number in 0..MAX_JOBS {
+            // Older rules can't show everything.
+            let is_complete =
+                self.world.oracle.assumed.is_some() || unexercised(self.world).is_empty();
+            if number >= MIN_JOBS && is_complete {
+                self.budgets.is_active = false;
+                self.retries.is_active = false;
+                return self.cancel(service);
+            }
+
+            let has_memory = |world: &World| {
+                open_jobs(world)
+                    .iter()
+                    .filter(|job| job.name.starts_with("job"))
+                    .count()
+                    < MAX_OPEN_JOBS
+            };
+            self.pass_until("jobs have ended", has_memory)?;
+
             let spec = work::job(number, &mut self.world.random);
             self.world.submit(spec)?;
             match self.world.random.below(20) {
@@ -148,10 +238,14 @@ impl Grid<'_> {
             let seconds = self.world.random.below(12);
             self.pass(seconds)?;
         }
-        self.cancel(service)
+
+        let missing = unexercised(self.world);
+        self.world
+            .expect(false, format!("it never happened that {missing:?}"))
     }
 
-    /// R5: small tasks that never run out starve no job of their tier, whatever its fair share.
+    /// R5: small tasks that never run out starve no job of their tier, whatever its fair share. Nor do they by keeping the
+    /// small machines of a shared limit.
     fn endless_stream(&mut self) -> Result<(), Stopped> {
         let mut streams = Vec::new();
         for queue in ["default", LIMITED] {
@@ -160,11 +254,25 @@ impl Grid<'_> {
             streams.push(self.world.submit(JobSpec {
                 command,
                 priority: -1,
-                array: array(100_000),
+                array: array(2_000),
+                constraints: vec![work::outside_pool(LARGE_POOL)],
                 ..spec
             })?);
         }
         self.drain(|job| job.queue != "low" && !streams.contains(&job.id))?;
+
+        // The fleet names its zones with the first launch, which the second job needs.
+        for spec in [
+            pools::large_task("last large", 2),
+            pools::large_gang_in_zone(),
+        ] {
+            self.pass_until("small machines fill the limit", |world| {
+                pools::small_workers(world) > 1
+            })?;
+            let id = self.world.submit(spec)?;
+            self.drain(|job| job.id == id)?;
+        }
+
         streams.into_iter().try_for_each(|job| self.cancel(job))?;
         let request_id = "no more".to_owned();
         let name = "minutes".to_owned();
@@ -174,7 +282,22 @@ impl Grid<'_> {
                 name,
                 owner: String::new(),
             }))?;
+
+        while self.budgets.is_under_way() || self.retries.is_under_way() {
+            self.pass(1)?;
+        }
         self.drain(|_| true)
+    }
+
+    fn pass_until(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), Stopped> {
+        for _ in 0..600 {
+            if holds(self.world) {
+                return Ok(());
+            }
+            self.pass(1)?;
+        }
+        self.world
+            .expect(false, format!("waited in vain until {what}"))
     }
 
     /// Waits for the end of some jobs. The wait for the next end is bounded, since their sum depends on the seed.
@@ -219,14 +342,10 @@ impl Grid<'_> {
             negated: true,
             ..Constraint::default()
         });
-        choosy.constraints.push(Constraint {
-            label: "pool".to_owned(),
-            values: vec![POOL.to_owned()],
-            ..Constraint::default()
-        });
+        choosy.constraints.push(work::in_pool(POOL));
         self.world.submit(choosy)?;
-        for number in 100..100 + self.world.random.below(6) {
-            let spec = work::job(number, &mut self.world.random);
+        for number in MAX_JOBS..MAX_JOBS + self.world.random.below(6) {
+            let spec = work::plain_job(number, &mut self.world.random);
             let JobSpec { name, command, .. } =
                 task(&format!("endless {number}"), "", 0, ENDLESS_SECONDS);
             self.world.submit(JobSpec {

@@ -247,10 +247,8 @@ impl World {
             return;
         };
         if matches!(self.workload, Workload::Scripted) {
-            return self.oracle.violated(
-                "scenario",
-                format!("{:?} is refused: {}", operation.request, refusal.message),
-            );
+            self.refusal = Some(refusal.clone());
+            return;
         }
         let job = match &operation.request {
             call_request::Request::GetJob(request) => request.job_id,

@@ -12,7 +12,7 @@ use proto::{
 use super::World;
 use crate::{
     features::{self, RequestContext},
-    oracle::outbox::WEBHOOK_LABEL,
+    oracle::outbox::{EVENTS_LABEL, WEBHOOK_LABEL},
     plant::Plant,
 };
 
@@ -74,7 +74,8 @@ impl World {
             Request::SubmitJob(SubmitJobRequest {
                 spec: Some(spec), ..
             }) => {
-                spec.labels.insert("events".to_owned(), "tasks".to_owned());
+                spec.labels
+                    .insert(EVENTS_LABEL.to_owned(), "tasks".to_owned());
                 if self.oracle.state.has(scheduler::Feature::Destinations)
                     && self.random.chance(300)
                 {
@@ -112,11 +113,20 @@ impl World {
             .into_iter()
             .filter(|one| Some(*one) != self.stalled)
         {
-            for (position, notice) in process.core.state().outbox(destination).since(0).take(20) {
-                let fails = destination == Destination::Webhooks && self.random.chance(500);
-                if let (scheduler::Notice::End(end), false) = (notice, fails) {
-                    self.oracle
-                        .sent(destination, position, end, &mut self.figures);
+            let state = process.core.state();
+            let mut failed_jobs = BTreeSet::new();
+
+            for (position, notice) in state.outbox(destination).since(0).take(20) {
+                let mut fails = destination == Destination::Webhooks && self.random.chance(500);
+                if let scheduler::Notice::End(end) = notice {
+                    // A job's later ends wait for its earlier ones.
+                    fails |= failed_jobs.contains(&end.job);
+                    if fails {
+                        failed_jobs.insert(end.job);
+                    } else {
+                        self.oracle
+                            .sent(state, destination, position, end, &mut self.figures);
+                    }
                 }
                 deliveries.push(delivery(destination, position, fails));
             }
@@ -126,7 +136,7 @@ impl World {
         }
     }
 
-    pub(super) fn outboxes_are_empty(&self, except: Option<Destination>) -> bool {
+    pub(crate) fn outboxes_are_empty(&self, except: Option<Destination>) -> bool {
         Destination::ALL
             .into_iter()
             .all(|one| Some(one) == except || self.oracle.state.outbox(one).waiting() == 0)

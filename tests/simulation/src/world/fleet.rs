@@ -1,6 +1,6 @@
 //! A fleet whose machines are simulated workers.
 
-use coordinator_core::{FleetDone, FleetOrder, FleetTask, Input};
+use coordinator_core::{FleetDone, FleetHint, FleetOrder, FleetTask, Input};
 
 use super::{Event, World};
 use crate::worker::Worker;
@@ -9,12 +9,24 @@ const ZONES: [&str; 2] = ["a", "b"];
 
 impl World {
     pub(super) fn order_fleet(&mut self, member: usize, orders: Vec<FleetOrder>) {
+        let is_throttled =
+            self.throttling_permille > 0 && self.random.chance(self.throttling_permille);
+
         let done = orders.into_iter().map(|order| {
             let known = self
                 .workers
                 .iter()
                 .position(|worker| worker.name == order.machine);
             match (order.task, known) {
+                (FleetTask::Start, None) if is_throttled => {
+                    self.count("launch throttled");
+                    return FleetDone {
+                        order,
+                        result: Err("too many requests".to_owned()),
+                        hint: Some(FleetHint::Retry),
+                        zones: Vec::new(),
+                    };
+                }
                 (FleetTask::Start, None) => self.launch(&order),
                 (FleetTask::Stop, Some(worker)) => {
                     self.lose_machine(worker);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use proto::internal::{Caller, call_request::Request, command::Command};
+use proto::internal::{Caller, Refusal, call_request::Request, command::Command};
 use proto::v1::{JobSpec, Role, SubmitJobRequest};
 
 use super::{Event, Run, World};
@@ -13,6 +13,8 @@ use crate::{call::Origin, member::Member, scenario::Scenario};
 const POLL_INTERVAL_US: u64 = 20_000;
 /// The longest time that a call or a change of leader may take.
 const TIMEOUT_US: u64 = 60_000_000;
+/// A coordinator's memory in a shared grid. The state may take a quarter of it.
+const SHARED_GRID_MEMORY_BYTES: u64 = 2 << 20;
 
 /// The end of a scenario by a violation, which the oracle has.
 #[derive(Debug)]
@@ -34,6 +36,14 @@ impl LeaderKills {
 impl World {
     /// Plays a scenario to its end. `slots` is the length of [`Scenario::Slots`].
     pub(crate) fn play(mut self, scenario: Scenario, slots: u64) -> Run {
+        if scenario == Scenario::SharedGrid {
+            self.has_extras = true;
+            self.oracle.checks_spending = true;
+            for member in &mut self.members {
+                member.memory_bytes = Some(SHARED_GRID_MEMORY_BYTES);
+            }
+        }
+
         self.begin();
         if scenario.play(&mut self, slots).is_ok() {
             self.check_end();
@@ -93,13 +103,32 @@ impl World {
         Err(Stopped)
     }
 
-    /// Has the first client make a call, which must be accepted.
+    /// Has the first client make a call, which must be accepted. While memory is short, the client tries again.
     pub(crate) fn call(&mut self, request: Request) -> Result<(), Stopped> {
+        let end_us = self.now_us + TIMEOUT_US;
+
+        while let Some(refusal) = self.try_call(request.clone())? {
+            let is_temporary = refusal.message.contains("short of memory");
+            if !is_temporary || self.now_us > end_us {
+                return self.expect(
+                    false,
+                    format!("{request:?} is refused: {}", refusal.message),
+                );
+            }
+            self.pass(1_000_000)?;
+        }
+        Ok(())
+    }
+
+    /// Has the first client make a call, and returns its refusal if there is one.
+    pub(crate) fn try_call(&mut self, request: Request) -> Result<Option<Refusal>, Stopped> {
         self.clients[0].insist(request, self.now_us);
         self.ask(0);
         self.until("a call is answered", TIMEOUT_US, |world| {
             world.clients[0].operation.is_none()
-        })
+        })?;
+
+        Ok(self.refusal.take())
     }
 
     /// Makes a call as a worker or else as the first client, and doesn't wait for the answer.

@@ -21,8 +21,8 @@ use crate::{
 };
 
 /// The hourly price, in millionths, at which a machine costs one [`UNIT_NANOS`] a second.
-const PRICE: u64 = 3_600_000_000;
-const UNIT_NANOS: u64 = 1_000_000_000;
+pub(crate) const PRICE: u64 = 3_600_000_000;
+pub(crate) const UNIT_NANOS: u64 = 1_000_000_000;
 /// Each pool's name, most machines and CPUs. The first only gives the fixed workers a price.
 const POOLS: [(&str, u32, u64); 3] = [("local", 0, 3), ("small", 2, 2), ("large", 1, 4)];
 

@@ -359,6 +359,7 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
     fn spawn(&mut self, worker: usize, task: Arc<Task>) {
         let key = task.key;
         self.oracle.started(&task);
+        self.figures.revised += u64::from(task.job.revision > 0);
         self.check_slots(worker, &task);
         let elsewhere = self.workers.iter().enumerate().find(|(number, other)| {
             let same_task = |other: &Key| (other.job, other.ordinal) == (key.job, key.ordinal);
@@ -409,6 +410,7 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
                     Some("requeue") if key.attempt < 3 => {
                         (crate::features::REQUEUE_EXIT as i32, sleep_us)
                     }
+                    Some("broken") if task.job.revision == 0 => (1, sleep_us),
                     Some("at-most") => (0, self.random.between(sleep_us / 2, sleep_us)),
                     _ => (0, sleep_us),
                 }

@@ -5,12 +5,16 @@ use std::collections::{BTreeMap, VecDeque};
 
 use proto::{
     internal::{Command, Entry, Reservation, SetJob, command},
-    v1::{Job, Worker, WorkerState},
+    v1::{Budget, Job, WaitReason, Worker, WorkerState},
 };
-use scheduler::{Instruction, State};
+use scheduler::{Feature, Instruction, State};
 
-use super::{LIMITED, PATIENCE_MS, POOL, SECOND_US, open_jobs};
-use crate::{plant::Plant, world::World};
+use super::{
+    LARGE_POOL, LIMITED, PATIENCE_MS, POOL, SECOND_US,
+    drivers::{DRIVER, SPENDER},
+    pools::{LIMIT_CPU_MILLI, SMALL_CPU_MILLI},
+};
+use crate::{oracle::covers, plant::Plant, world::World};
 
 /// An invariant, the job that suffers, and a worker.
 type Finding = (&'static str, u64, String);
@@ -33,11 +37,14 @@ struct View<'w> {
     state: &'w State,
     explained: &'w State,
     workers: Vec<Worker>,
-    jobs: Vec<Job>,
+    jobs: &'w [Job],
+    spent_budgets: Vec<Budget>,
 }
 
 impl Audit {
-    pub(super) fn look(&mut self, world: &mut World) {
+    pub(super) fn look(&mut self, world: &mut World, jobs: &[Job]) {
+        check_machines(world);
+
         let state = &world.oracle.state;
         self.states
             .truncate(if world.plant == Some(Plant::StaleExplanation) {
@@ -48,18 +55,26 @@ impl Audit {
         self.states.push_front(state.clone());
         let mut workers = state.workers("", usize::MAX);
         workers.retain(|worker| worker.state() == WorkerState::Ready);
+        let mut spent_budgets = state.budgets();
+        spent_budgets.retain(|budget| budget.spent_nanos >= budget.limit_nanos);
         let view = View {
             world,
             state,
             explained: &self.states[self.states.len() - 1],
             workers,
-            jobs: open_jobs(world),
+            jobs,
+            spent_budgets,
         };
         let waiting = view
             .jobs
             .iter()
             .filter(|job| world.is_calm() && view.waits(job));
-        let findings = waiting.flat_map(|job| view.findings(job));
+        let stalling = jobs
+            .iter()
+            .filter(|job| world.is_calm() && view.stalls_parent(job));
+        let findings = waiting
+            .flat_map(|job| view.findings(job))
+            .chain(stalling.map(|job| ("B6", job.id, String::new())));
         let before = std::mem::take(&mut self.since_us);
         self.since_us.extend(findings.map(|one| {
             (
@@ -88,10 +103,81 @@ impl Audit {
     }
 }
 
+/// No small machine is drained, because a drain couldn't yield (R8). The grid pays for no machine that doesn't exist (B1).
+fn check_machines(world: &mut World) {
+    let state = &world.oracle.state;
+    let mut workers = state.workers("", usize::MAX).into_iter();
+    let drained = workers.find(|worker| {
+        worker.pool == POOL && worker.state() == WorkerState::Draining && worker.running > 0
+    });
+
+    let mut machines = [POOL, LARGE_POOL]
+        .into_iter()
+        .flat_map(|pool| state.machines(pool));
+    let imagined = machines.find(|machine| {
+        machine.worker.is_some()
+            && world
+                .workers
+                .iter()
+                .all(|worker| worker.name != machine.name)
+    });
+
+    if let Some(worker) = drained {
+        world.oracle.violated(
+            "R8",
+            format!("{} is drained while it has tasks", worker.name),
+        );
+    }
+    if let Some(machine) = imagined {
+        world.oracle.violated(
+            "B1",
+            format!("{} is charged, and was never started", machine.name),
+        );
+    }
+}
+
 impl View<'_> {
     /// Whether a job waits for nothing but workers. R5 covers those that wait for a limit.
     fn waits(&self, job: &Job) -> bool {
-        job.tasks.is_some_and(|tasks| tasks.queued > 0) && job.queue != LIMITED
+        // A budget also blocks the jobs of other queues whose children it has blocked.
+        let submits = job.name.starts_with(DRIVER) || job.name.starts_with(SPENDER);
+        let mut budgets = self.spent_budgets.iter();
+        let may_be_blocked =
+            budgets.any(|budget| submits || covers(budget, &job.owner, &job.queue));
+
+        is_queued(job) && job.queue != LIMITED && !may_be_blocked
+    }
+
+    /// B6: whether a budget blocks a job while the task that has submitted it runs, and wasn't asked to stop.
+    fn stalls_parent(&self, job: &Job) -> bool {
+        let is_promised = self.world.oracle.promises("B6", Feature::BoundedOverruns);
+        if !is_promised || self.spent_budgets.is_empty() || !is_queued(job) {
+            return false;
+        }
+        let Some(parent) = self
+            .state
+            .spec(job.id)
+            .and_then(|spec| proto::parent::of(&spec))
+        else {
+            return false;
+        };
+
+        let mut runs = false;
+        for session in self.state.sessions_of(parent.job_id) {
+            for instruction in self.state.instructions_of(session) {
+                match instruction {
+                    Instruction::Grant { key, .. } if key.job_id == parent.job_id => runs = true,
+                    Instruction::Kill { key, .. } if key.job_id == parent.job_id => return false,
+                    _ => {}
+                }
+            }
+        }
+
+        let explanation = self.state.explain(job.id, None, &[]).unwrap_or_default();
+        runs && explanation
+            .reasons
+            .iter()
+            .any(|one| one.reason() == WaitReason::Budget)
     }
 
     fn findings(&self, job: &Job) -> Vec<Finding> {
@@ -128,12 +214,47 @@ impl View<'_> {
                 self.sooner_worker(job)
                     .map(|worker| ("R5", job.id, worker.name.clone())),
             );
-            let may_grow = self.suits(job, POOL)
-                && self.limit_ms(job.id) == 0
-                && self.state.machines(POOL).len() < 2;
-            findings.extend(may_grow.then(|| ("R4", job.id, POOL.to_owned())));
+            findings.extend(
+                self.could_get_machine(job)
+                    .then(|| ("R4", job.id, POOL.to_owned())),
+            );
         }
         findings
+    }
+
+    /// Whether the small pool should grow for a job: the limit has the CPUs, and no reservation may keep them from it.
+    fn could_get_machine(&self, job: &Job) -> bool {
+        let used_cpu_milli = self
+            .state
+            .pool(POOL)
+            .map_or(0, |pool| pool.shared_cpu_milli);
+        let has_room = used_cpu_milli + SMALL_CPU_MILLI <= LIMIT_CPU_MILLI
+            && self.state.machines(POOL).len() < 2;
+        let fits = self.suits(job, POOL) && self.cpu_milli(job.id) <= SMALL_CPU_MILLI;
+
+        let reservations = self.state.reservations();
+        let mut holders = self.jobs.iter().filter(|other| {
+            other.id != job.id && reservations.iter().any(|held| held.job_id == other.id)
+        });
+        let passes = self.limit_ms(job.id) == 0 || holders.all(|holder| self.outranks(job, holder));
+
+        has_room && fits && passes
+    }
+
+    fn outranks(&self, job: &Job, other: &Job) -> bool {
+        job.queue != other.queue && self.standing(job) > self.standing(other)
+    }
+
+    /// The CPUs that a job reserves on a worker. One that it can't use is reserved whole, to make way for another machine.
+    fn reserved_milli(&self, holder: u64, worker: &Worker) -> u64 {
+        let capacity_milli = worker.capacity.unwrap_or_default().cpu_milli;
+        let job = self.jobs.iter().find(|job| job.id == holder);
+
+        if job.is_some_and(|job| self.suits(job, &worker.pool)) {
+            self.cpu_milli(holder).min(capacity_milli)
+        } else {
+            capacity_milli
+        }
     }
 
     /// The invariant that is broken if a job is kept from a worker's free room; `None` if a reservation justifies that.
@@ -154,8 +275,8 @@ impl View<'_> {
             let Some(holder) = self.jobs.iter().find(|other| other.id == held.job_id) else {
                 continue;
             };
-            let takes_all =
-                self.cpu_milli(holder.id) == worker.capacity.unwrap_or_default().cpu_milli;
+            let takes_all = self.reserved_milli(holder.id, worker)
+                == worker.capacity.unwrap_or_default().cpu_milli;
             let needs_ms = if self.limit_ms(job.id) > 0 {
                 self.limit_ms(job.id)
             } else {
@@ -165,7 +286,7 @@ impl View<'_> {
                 .workers
                 .iter()
                 .filter(|other| held.sessions.contains(&other.session));
-            wrong = if job.queue != holder.queue && self.standing(job) > self.standing(holder) {
+            wrong = if self.outranks(job, holder) {
                 "R1"
             } else if takes_all && held.sessions.iter().any(|id| of_parent.contains(id)) {
                 "R3"
@@ -197,6 +318,7 @@ impl View<'_> {
         });
         others.find(|worker| {
             self.suits(job, &worker.pool)
+                && self.cpu_milli(job.id) <= worker.capacity.unwrap_or_default().cpu_milli
                 && (self.state.time_ms() + 1..by_ms).contains(&self.free_at_ms(
                     held,
                     worker,
@@ -230,7 +352,9 @@ impl View<'_> {
         };
         let times = ends.iter().map(|(end_ms, _)| *end_ms).chain([0]);
         times
-            .filter(|at_ms| free_milli(worker) + freed(*at_ms) >= self.cpu_milli(held.job_id))
+            .filter(|at_ms| {
+                free_milli(worker) + freed(*at_ms) >= self.reserved_milli(held.job_id, worker)
+            })
             .min()
             .unwrap_or(u64::MAX)
     }
@@ -308,9 +432,14 @@ impl View<'_> {
             .submission(job.id)
             .map(|job| job.terms.constraints)
             .unwrap_or_default();
-        constraints
-            .iter()
-            .all(|one| !["pool", "machine"].contains(&&*one.label) || (pool == POOL) != one.negated)
+        constraints.iter().all(|one| {
+            let matches = match &*one.label {
+                "pool" => one.values.iter().any(|value| value == pool),
+                "machine" => pool != "local",
+                _ => return true,
+            };
+            matches != one.negated
+        })
     }
 
     fn cpu_milli(&self, job: u64) -> u64 {
@@ -326,4 +455,8 @@ impl View<'_> {
 
 fn free_milli(worker: &Worker) -> u64 {
     worker.free.unwrap_or_default().cpu_milli
+}
+
+fn is_queued(job: &Job) -> bool {
+    !job.held && job.tasks.is_some_and(|tasks| tasks.queued > 0)
 }

@@ -1,26 +1,51 @@
-//! The jobs of a shared grid, and the drivers among them, which submit a job and wait for it.
+//! The random jobs of a shared grid.
 
-use proto::{
-    internal::{CallRequest, TaskCall, call_request::Request},
-    v1::{Constraint, JobSpec, SubmitJobRequest},
-};
-use scheduler::JobFilter;
-use worker_core::Key;
+use proto::v1::{Constraint, JobSpec};
 
-use super::{ENDLESS_SECONDS, LIMITED, POOL, array, task};
+use super::{ENDLESS_SECONDS, LIMITED, POOL, array, drivers::DRIVER, task};
 use crate::{
     client::prost_duration,
     features::{REQUEUE_EXIT, make_gang},
-    oracle::is_over,
+    oracle::{
+        MAX_COST_LABEL,
+        outbox::{EVENTS_LABEL, WEBHOOK_LABEL},
+    },
     random::Random,
-    world::World,
+    world::UNIT_NANOS,
 };
 
-const DRIVER: &str = "driver";
-/// A driver works for this long before it submits, so that others reserve its worker meanwhile.
-const PRELUDE_US: u64 = 10_000_000;
+/// The size of a job's environment. Some dozens of jobs fill the coordinators' memory.
+const BALLAST_BYTES: usize = 12 << 10;
 
+/// A job that takes much memory, and may have a cost limit and a webhook.
 pub(super) fn job(number: u64, random: &mut Random) -> JobSpec {
+    let mut spec = plain_job(number, random);
+    spec.env
+        .insert("BALLAST".to_owned(), format!("{number:BALLAST_BYTES$}"));
+
+    if random.chance(200) {
+        spec.max_cost_nanos = random.between(1, 4 * UNIT_NANOS);
+        spec.labels
+            .insert(MAX_COST_LABEL.to_owned(), spec.max_cost_nanos.to_string());
+    }
+    if random.chance(300) {
+        reported(spec)
+    } else {
+        spec
+    }
+}
+
+/// Gives a job a webhook, and events about its tasks.
+pub(super) fn reported(mut spec: JobSpec) -> JobSpec {
+    spec.webhook = "file:hook".to_owned();
+    spec.labels
+        .insert(WEBHOOK_LABEL.to_owned(), "yes".to_owned());
+    spec.labels
+        .insert(EVENTS_LABEL.to_owned(), "tasks".to_owned());
+    spec
+}
+
+pub(super) fn plain_job(number: u64, random: &mut Random) -> JobSpec {
     if random.chance(120) {
         let time_limit = random.chance(700).then(|| prost_duration(3_600_000));
         return JobSpec {
@@ -39,6 +64,13 @@ pub(super) fn job(number: u64, random: &mut Random) -> JobSpec {
     let mut spec = task(&format!("job {number}"), queue, cpu_milli, seconds);
     spec.time_limit = [None, None, Some(seconds + 1), Some(300)][random.below(4) as usize]
         .map(|limit| prost_duration(limit * 1_000));
+    if queue != LIMITED && random.chance(80) {
+        spec.resources
+            .iter_mut()
+            .for_each(|resources| resources.cpu_milli = 4_000);
+        return spec;
+    }
+
     if random.chance(300) {
         make_gang(&mut spec, random.between(2, 3) as u32);
         if random.chance(300) {
@@ -49,74 +81,27 @@ pub(super) fn job(number: u64, random: &mut Random) -> JobSpec {
         spec.array = array(random.between(2, 4));
     }
     if random.chance(300) {
-        let label = "pool".to_owned();
-        let values = vec![POOL.to_owned()];
-        spec.constraints.push(Constraint {
-            label,
-            values,
-            negated: random.chance(500),
-            ..Constraint::default()
-        });
+        let constraint = if random.chance(500) {
+            outside_pool(POOL)
+        } else {
+            in_pool(POOL)
+        };
+        spec.constraints.push(constraint);
     }
     spec
 }
 
-/// Lets each running driver submit its job, or exit once that has ended.
-pub(super) fn drive(world: &mut World) {
-    let mut drivers: Vec<(usize, Key)> = Vec::new();
-    for (at, worker) in world.workers.iter().enumerate() {
-        for (key, process) in worker
-            .processes
-            .iter()
-            .filter(|(_, one)| world.now_us > one.started_us + PRELUDE_US)
-        {
-            drivers.extend(
-                process
-                    .task
-                    .job
-                    .spec
-                    .as_ref()
-                    .filter(|spec| spec.name.starts_with(DRIVER))
-                    .map(|_| (at, *key)),
-            );
-        }
+pub(super) fn in_pool(pool: &str) -> Constraint {
+    Constraint {
+        label: "pool".to_owned(),
+        values: vec![pool.to_owned()],
+        ..Constraint::default()
     }
-    for (worker, key) in drivers {
-        let name = format!("child of {key}");
-        let jobs = world
-            .oracle
-            .state
-            .jobs(
-                &JobFilter {
-                    ended: true,
-                    ..JobFilter::default()
-                },
-                None,
-                1_000,
-            )
-            .jobs;
-        match jobs.iter().find(|job| job.name == name) {
-            Some(child) if is_over(child.state()) => {
-                world.figures.nested += 1;
-                world.process_ends(worker, key, false);
-            }
-            Some(_) => {}
-            None => {
-                // With a limit beyond its driver's, the job is never backfilled.
-                let spec = JobSpec {
-                    time_limit: Some(prost_duration(7_200_000)),
-                    ..task(&name, "default", 1_000, 2)
-                };
-                let request = Some(Request::SubmitJob(SubmitJobRequest {
-                    spec: Some(spec.into()),
-                    request_id: name,
-                }));
-                let call = TaskCall {
-                    attempt: Some(key.into()),
-                    request: Some(Box::new(CallRequest { request })),
-                };
-                world.send(Some(worker), Request::TaskCall(call.into()));
-            }
-        }
+}
+
+pub(super) fn outside_pool(pool: &str) -> Constraint {
+    Constraint {
+        negated: true,
+        ..in_pool(pool)
     }
 }
