@@ -90,7 +90,7 @@ fn inspect_one(
         .is_some_and(|explanation| explanation.state() == TaskState::Queued);
     let infeasibility = || {
         let (sessions, _) = leader;
-        let absent = sessions.absent_workers(context.now_ms());
+        let absent = sessions.absent_workers(context.state(), context.now_ms());
         let ordinal = index.map(|_| ordinal);
         let ceilings = &context.settings().pools;
         state.infeasibility(job_id, ordinal, ceilings, absent.as_deref())

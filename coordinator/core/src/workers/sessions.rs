@@ -250,8 +250,8 @@ impl Sessions {
     }
 
     /// The workers that have left lately and may come back; `None` if some of them are unknown.
-    pub(crate) fn absent_workers(&self, now_ms: u64) -> Option<Vec<AbsentWorker>> {
-        self.departures.expected(now_ms)
+    pub(crate) fn absent_workers(&self, state: &State, now_ms: u64) -> Option<Vec<AbsentWorker>> {
+        self.departures.expected(state, now_ms)
     }
 
     /// The slow stagings that workers have reported for a job, each with its session.

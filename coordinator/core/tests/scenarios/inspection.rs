@@ -95,7 +95,10 @@ fn a_job_is_not_infeasible_while_its_worker_may_be_restarting() {
     // A new leader doesn't know what the absent workers were like.
     harness.change_leader();
     harness.connect(5, worker("small"), sample::opening());
-    assert_eq!(infeasibility(&mut harness, 1), None);
+    assert_eq!(infeasibility(&mut harness, 2), None);
+
+    harness.connect(6, worker("large"), sample::current_opening());
+    assert_eq!(infeasibility(&mut harness, 2), Some(WaitReason::NoCapacity));
 }
 
 #[test]

@@ -44,13 +44,28 @@ impl State {
         (!is_of_pool).then(|| AbsentWorker(Arc::clone(descriptor)))
     }
 
-    /// Whether a worker that once had a session has none now.
-    pub fn has_absent_workers(&self) -> bool {
-        self.session_workers
-            .iter()
-            .rev()
-            .take(SEARCHED_SESSIONS)
-            .any(|name| !self.indexes.workers.contains_key(name))
+    /// The names of up to `most` workers that once had a session and have none now, apart from those named like a pool's machine.
+    pub fn absent_worker_names(&self, most: usize) -> BTreeSet<Arc<str>> {
+        let mut names = BTreeSet::new();
+        for name in self.session_workers.iter().rev().take(SEARCHED_SESSIONS) {
+            if names.len() == most {
+                break;
+            }
+
+            // The sessions that a restore has skipped have no name.
+            let is_absent = !name.is_empty() && !self.indexes.workers.contains_key(name);
+            if is_absent && !self.is_name_of_machine(name) {
+                names.insert(Arc::clone(name));
+            }
+        }
+        names
+    }
+
+    /// Whether a name has the form `POOL-NUMBER`, which the grid gives to a pool's machines.
+    fn is_name_of_machine(&self, name: &str) -> bool {
+        name.rsplit_once('-').is_some_and(|(pool, number)| {
+            self.pools.contains_key(pool) && number.parse::<u64>().is_ok()
+        })
     }
 
     /// The reason why a job, or one of its tasks, couldn't start even on an idle grid with all its pools at their maximum.

@@ -1,6 +1,9 @@
 //! The workers that have left lately and may be restarting. A job that only they can run is waiting, not infeasible.
 
-use std::collections::VecDeque;
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
 
 use scheduler::{AbsentWorker, State};
 
@@ -14,6 +17,9 @@ const MAX_WORKERS: usize = 1_000;
 pub(super) struct Departures {
     /// Oldest first.
     recent: VecDeque<Departure>,
+    /// The workers that had left before this leader's term, and the time until which they are expected.
+    inherited: BTreeSet<Arc<str>>,
+    inherited_until_ms: u64,
     /// Until this time, workers that aren't in `recent` are expected too.
     incomplete_until_ms: u64,
 }
@@ -27,11 +33,16 @@ struct Departure {
 impl Departures {
     /// A new leader can tell that workers have left, but not when, nor what they were like.
     pub(super) fn of_new_leader(state: &State, now_ms: u64) -> Self {
-        let mut departures = Self::default();
-        if state.has_absent_workers() {
-            departures.incomplete_until_ms = now_ms + EXPECTED_MS;
+        let inherited = state.absent_worker_names(MAX_WORKERS);
+        let until_ms = now_ms + EXPECTED_MS;
+        let is_complete = inherited.len() < MAX_WORKERS;
+
+        Self {
+            recent: VecDeque::new(),
+            inherited,
+            inherited_until_ms: until_ms,
+            incomplete_until_ms: if is_complete { 0 } else { until_ms },
         }
-        departures
     }
 
     /// Remembers the worker of a session whose end is proposed.
@@ -52,8 +63,11 @@ impl Departures {
     }
 
     /// The workers that are expected back; `None` if some of them are unknown.
-    pub(super) fn expected(&self, now_ms: u64) -> Option<Vec<AbsentWorker>> {
-        if now_ms < self.incomplete_until_ms {
+    pub(super) fn expected(&self, state: &State, now_ms: u64) -> Option<Vec<AbsentWorker>> {
+        let is_absent = |name: &Arc<str>| state.session_of(name).is_none();
+        let awaits_inherited =
+            now_ms < self.inherited_until_ms && self.inherited.iter().any(is_absent);
+        if awaits_inherited || now_ms < self.incomplete_until_ms {
             return None;
         }
 
