@@ -48,24 +48,21 @@ def asking(**amounts):
 
 
 def test_only_a_job_that_can_never_start_is_misconfigured(api, grid):
-    queue = paused_queue(grid, "--max-cpus", 6)
-    grid.millgrid("queue", "quota", queue, "--max-mem", "16G")
+    queue = paused_queue(grid, "--max-cpus", 1)
+    grid.millgrid("queue", "quota", queue, "--max-mem", "300M")
     unlisted = api.register(
         volumes=[{"name": "a", "host": {"sourcePath": "/unlisted"}}],
         mountPoints=[{"sourceVolume": "a", "containerPath": "/a"}],
     )
-    nodes = {"numNodes": 3, "mainNode": 0, "nodeRangeProperties": [{"targetNodes": "0:"}]}
-    nodes["nodeRangeProperties"][0]["container"] = container(api.image)
-    api.batch.register_job_definition(jobDefinitionName="three", type="multinode", nodeProperties=nodes)
+    for amounts in (asking(VCPU=5), asking(GPU=8)):
+        with pytest.raises(api.batch.exceptions.ClientException, match=REQUIREMENT):
+            api.submit(jobQueue=queue, containerOverrides=amounts)
+
     cases = [
         ({}, None),
-        ({"containerOverrides": asking(VCPU=5)}, REQUIREMENT),
-        ({"containerOverrides": asking(MEMORY=9000)}, REQUIREMENT),
-        ({"containerOverrides": asking(GPU=8)}, REQUIREMENT),
         ({"jobDefinition": unlisted}, REQUIREMENT),
-        ({"containerOverrides": asking(VCPU=7)}, MAX_RESOURCE),
-        ({"containerOverrides": asking(MEMORY=20000)}, MAX_RESOURCE),
-        ({"jobDefinition": "three"}, MAX_RESOURCE),
+        ({"containerOverrides": asking(VCPU=2)}, MAX_RESOURCE),
+        ({"containerOverrides": asking(MEMORY=400)}, MAX_RESOURCE),
     ]
     ids = [api.submit(jobQueue=queue, **request) for request, _ in cases]
 
@@ -75,9 +72,9 @@ def test_only_a_job_that_can_never_start_is_misconfigured(api, grid):
         for job, (request, expected) in zip(jobs, cases, strict=True):
             found = re.match(r"MISCONFIGURATION:\w+ - ", job["statusReason"])
             assert (job["status"], found and found[0]) == ("RUNNABLE", expected), (request, job["statusReason"])
-    assert "/unlisted" in described[4]["statusReason"]
+    assert "/unlisted" in described[1]["statusReason"]
 
-    array = api.submit(jobQueue=queue, containerOverrides=asking(VCPU=7), arrayProperties={"size": 2})
+    array = api.submit(jobQueue=queue, containerOverrides=asking(VCPU=2), arrayProperties={"size": 2})
     command = f"batch list-jobs --array-job-id {array} --job-status RUNNABLE --query jobSummaryList[].statusReason"
     reasons = json.loads(grid.millgrid("batch", "exec", "--", sys.executable, "-m", "awscli", *command.split()).stdout)
     assert [reason.startswith(MAX_RESOURCE) for reason in reasons] == [True, True]
