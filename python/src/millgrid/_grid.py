@@ -224,6 +224,10 @@ class Grid:
         hint = "upgrade all coordinators"
         self._rules.require(name, rules, lambda: self.call(GET_HISTORY, jobs.GetHistoryRequest()).rules_version, hint)
 
+    def follows(self, rules: int) -> bool:
+        """Whether the grid follows at least this version of the rules."""
+        return self._rules.follows(rules, lambda: self.call(GET_HISTORY, jobs.GetHistoryRequest()).rules_version)
+
     def _renew(self) -> None:
         """Gets the next certificate if it is due. Where that fails, the next try goes to another coordinator."""
         with self._lock:

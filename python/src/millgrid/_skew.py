@@ -6,10 +6,14 @@ from collections.abc import Callable, Iterable
 
 from ._errors import Conflict
 from ._generated import NEW_FIELDS
-from ._wire import Message, jobs, schedules
+from ._wire import TASK_INPUTS_RULES, Message, jobs, schedules
 
 #: Fields that older coordinators drop: the name, the first version of the rules that knows it, and whether a job uses it.
 FIELDS: tuple[tuple[str, int, Callable[[jobs.JobSpec], bool]], ...] = NEW_FIELDS
+#: The same for values of older fields.
+_VALUES: tuple[tuple[str, int, Callable[[jobs.JobSpec], bool]], ...] = (
+    ("rows:", TASK_INPUTS_RULES, lambda spec: any(one.source.startswith("rows:") for one in spec.inputs)),
+)
 
 
 class Rules:
@@ -25,17 +29,21 @@ class Rules:
             Conflict: A job has a field that some coordinator doesn't know.
         """
         for spec in _specs(request):
-            for name, rules, is_used in FIELDS:
+            for name, rules, is_used in (*_VALUES, *FIELDS):
                 if rules > self._followed and is_used(spec):
                     self.require(name, rules, ask, "upgrade all coordinators, or submit the job without it")
 
     def require(self, name: str, rules: int, ask: Callable[[], int], hint: str) -> None:
         """Raises `Conflict` unless the grid follows at least these rules."""
+        if not self.follows(rules, ask):
+            message = f"the grid follows rules {self._followed}, and `{name}` needs {rules}"
+            raise Conflict(message, hint=hint, reason="RULES_TOO_OLD", field=name)
+
+    def follows(self, rules: int, ask: Callable[[], int]) -> bool:
+        """Whether the grid follows at least these rules."""
         if rules > self._followed:
-            followed = self._followed = ask()
-            if followed < rules:
-                message = f"the grid follows rules {followed}, and `{name}` needs {rules}"
-                raise Conflict(message, hint=hint, reason="RULES_TOO_OLD", field=name)
+            self._followed = ask()
+        return self._followed >= rules
 
 
 def _specs(request: Message) -> Iterable[jobs.JobSpec]:

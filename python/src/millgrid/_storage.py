@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import json
 import os
-import shutil
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, BinaryIO
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._config import Settings
 from ._errors import NotFound, StorageError
@@ -16,6 +16,8 @@ from ._wire import jobs, workers
 
 if TYPE_CHECKING:
     from collections.abc import Buffer  # type: ignore[attr-defined,unused-ignore]
+
+T = TypeVar("T")
 
 #: The store for large arguments and results on a grid of `millgrid dev`.
 DEV_STORE = "s3://dev/.calls/"
@@ -115,16 +117,16 @@ class Storage:
         except Exception as error:
             raise _failure("read", url, error) from error
 
-    def download(self, url: str, out: BinaryIO) -> dict[str, str]:
-        """Copies an object into a file, and returns its HTTP headers by lower-case name."""
+    def download(self, url: str, receive: Callable[[Mapping[str, str], Any], T]) -> T:
+        """Gives `receive` an object's HTTP headers by lower-case name, and its bytes as a stream."""
         bucket, key = _split(url)
         s3 = self.client()
         try:
             got = s3.get_object(Bucket=bucket, Key=key)
-            shutil.copyfileobj(got["Body"], out, 1 << 20)
+            with contextlib.closing(got["Body"]) as body:
+                return receive(got["ResponseMetadata"]["HTTPHeaders"], body)
         except Exception as error:
             raise _failure("download", url, error) from error
-        return dict(got["ResponseMetadata"]["HTTPHeaders"])
 
     def read(self, url: str) -> bytes:
         """A small object, whole."""
@@ -153,9 +155,10 @@ class Storage:
         etags: Sequence[str] = ()
         if stored.etags_url:
             etags = workers.Published.FromString(self._proven(stored.etags_url, stored.etags_hash)).etags
+        revision = stored.revision if stored.HasField("revision") else None
         return [
             OutputObject(stored.index, stored.attempt, entry.path, f"s3://{entry.bucket}/{entry.key}", entry.size,
-                         etags[at] if at < len(etags) else "")
+                         etags[at] if at < len(etags) else "", revision, stored.superseded)
             for at, entry in enumerate(manifest.entries)
         ]
 

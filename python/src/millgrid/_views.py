@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, overload
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from . import _shared_values
-from ._text import one_line
-from ._wire import Message, destinations, jobs, queues, workers
+from ._text import counted, named_jobs, one_line
+from ._wire import Message, destinations, jobs, queues, results, workers
 
 if TYPE_CHECKING:
     import pandas
@@ -126,6 +126,9 @@ class Revision(_Html):
     image: str | None
     #: The variables that any revision changes.
     env: Mapping[str, str]
+    #: The git commit of the shipped directory, and whether it had a changed or untracked file.
+    git_commit: str | None = None
+    git_dirty: bool | None = None
 
     @classmethod
     def of(cls, one: jobs.Revision) -> Revision:
@@ -134,6 +137,7 @@ class Revision(_Html):
         return cls(
             one.number, moment(one, "create_time"), asked.cpu_milli, asked.memory_mib, asked.gpus, asked.scratch_gib,
             one.time_limit.ToTimedelta() or None, one.project_hash.hex() or None, one.image or None, dict(one.env),
+            one.git_commit or None, one.git_dirty if one.git_commit else None,
         )  # fmt: skip
 
 
@@ -180,6 +184,9 @@ class JobInfo(_Html):
     #: Whether the webhook's message is `pending`, `delivered` or `failed`, and why it hasn't arrived; not in lists.
     webhook_state: str | None = None
     webhook_detail: str | None = None
+    #: The git commit of the directory last shipped, and whether it had a changed or untracked file; not in lists.
+    git_commit: str | None = None
+    git_dirty: bool | None = None
 
     @property
     def ended(self) -> bool:
@@ -194,6 +201,7 @@ class JobInfo(_Html):
                          one.detail)
             for one in job.failures
         )
+        project = next((one for one in job.spec.archives if one.git_commit), None)
         return cls(
             job.id, job.name, word(jobs.JobState, job.state) or "", job.held, job.queue, job.owner, dict(job.labels),
             job.priority, job.task_count, TaskCounts.of(job.tasks), _exit_code(job), word(jobs.Cause, job.cause),
@@ -202,7 +210,8 @@ class JobInfo(_Html):
             job.overwritten_outputs, job.nodes or None, job.failed_node if job.HasField("failed_node") else None,
             moment(job, "not_before"), job.evictions, job.lost_cpu_seconds, tuple(map(Revision.of, job.revisions)),
             job.currency or None, word(destinations.WebhookState, job.webhook_status.state),
-            job.webhook_status.detail or None,
+            job.webhook_status.detail or None, project.git_commit if project else None,
+            project.git_dirty if project else None,
         )  # fmt: skip
 
 
@@ -262,6 +271,10 @@ class Task(_Html):
     row: Mapping[str, Any] | str | None = field(default=None, hash=False)
     #: The number of the `Revision` that the latest attempt ran with.
     revision: int = 0
+    #: The revisions under which the task has files that a retry superseded; see `Job.fetch`.
+    superseded_revisions: tuple[int, ...] = ()
+    #: The job whose outputs the task took instead of running.
+    reused_job_id: int | None = None
 
     @classmethod
     def of(cls, task: jobs.Task) -> Task:
@@ -271,7 +284,8 @@ class Task(_Html):
             word(jobs.Cause, task.cause), task.detail, task.worker, moment(task, "create_time"),
             moment(task, "start_time"), moment(task, "end_time"), task.seconds, task.cpu_seconds, task.max_memory_mib,
             tuple(Attempt.of(one) for one in task.attempts), task.image_digest or None,
-            json.loads(task.row) if task.row else None, task.revision,
+            json.loads(task.row) if task.row else None, task.revision, tuple(task.superseded_revisions),
+            task.reused_job_id or None,
         )  # fmt: skip
 
 
@@ -364,6 +378,39 @@ class Reason(_Html):
 
 
 @dataclass(frozen=True)
+class OutOfDate(_Html):
+    """The succeeded tasks whose inputs from other jobs have changed since they ran, or are out of date themselves."""
+
+    #: Their number, and the lowest 1,000 of their indexes.
+    tasks: int
+    indexes: tuple[int, ...]
+    #: The jobs whose results have changed.
+    changed_job_ids: tuple[int, ...]
+    #: The jobs that read those results directly, and are the first to run again.
+    rerun_job_ids: tuple[int, ...]
+    #: Some tasks couldn't be checked, so more may be out of date.
+    incomplete: bool
+
+    def __str__(self) -> str:
+        if not self.tasks:
+            return "not all inputs from other jobs could be checked for changes"
+        tasks = ("at least " if self.incomplete else "") + counted(self.tasks, "task")
+        cause = f"they are based on results of {named_jobs(self.changed_job_ids)} that have changed since"
+        hint = f'update them with `retry(dependents="all")` on {named_jobs(self.rerun_job_ids)}'
+        return f"the results of {tasks} are out of date: {cause}; {hint}"
+
+    def includes(self, index: int) -> bool:
+        """Whether a task is among them. Beyond the listed indexes that isn't known, and every task counts."""
+        has_more = self.tasks > len(self.indexes)
+        return index in self.indexes or (has_more and index > max(self.indexes, default=-1))
+
+    @classmethod
+    def of(cls, one: results.OutOfDate) -> OutOfDate:
+        """Converts the protobuf message."""
+        return cls(one.tasks, tuple(one.indexes), tuple(one.changed_job_ids), tuple(one.rerun_job_ids), one.incomplete)
+
+
+@dataclass(frozen=True)
 class Explanation(_Html):
     """The reason why a job or a task waits, why it failed, or where it runs."""
 
@@ -378,11 +425,15 @@ class Explanation(_Html):
     attempts: tuple[Attempt, ...]
     #: The job for which a task of this job was last evicted, if you may see it.
     evicted_for: int | None = None
+    #: None if the results are up to date.
+    out_of_date: OutOfDate | None = None
 
     def __str__(self) -> str:
         lines = [self.summary]
         lines += [f"  {one.reason} ({one.workers} workers): {one.detail}" + (f"; {one.advice}" if one.advice else "")
                   for one in self.reasons]
+        if self.out_of_date is not None:
+            lines.append(str(self.out_of_date))
         return "\n".join(map(one_line, lines))
 
     @classmethod
@@ -394,7 +445,7 @@ class Explanation(_Html):
         return cls(
             one.job_id, optional["index"], state, one.summary, reasons, optional["position"], optional["ahead"],
             moment(one, "estimated_start_time"), tuple(Attempt.of(attempt) for attempt in one.attempts),
-            one.evicted_for or None,
+            one.evicted_for or None, OutOfDate.of(one.out_of_date) if one.HasField("out_of_date") else None,
         )  # fmt: skip
 
 
@@ -408,6 +459,16 @@ class OutputObject(_Html):
     url: str
     size: int
     etag: str
+    #: The number of the `Revision` that the attempt ran with, if it is known.
+    revision: int | None = None
+    #: The task has been retried since, so this is not its result any more.
+    superseded: bool = False
+
+    @classmethod
+    def of(cls, one: jobs.OutputObject | results.ResultFile) -> OutputObject:
+        """Converts the protobuf message."""
+        revision = one.revision if one.HasField("revision") else None
+        return cls(one.index, one.attempt, one.path, one.url, one.size, one.etag, revision, one.superseded)
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -299,3 +299,14 @@ def pages(grid: Grid, request: jobs.ListTasksRequest) -> Iterator[jobs.Task]:
     """All tasks that were asked for."""
     for page in grid.pages(LIST_TASKS, request):
         yield from page.tasks
+
+
+def ranges_of(indexes: Iterable[int]) -> list[jobs.IndexRange]:
+    """The runs of consecutive indexes."""
+    ranges: list[jobs.IndexRange] = []
+    for index in indexes:
+        if ranges and ranges[-1].last == index - 1:
+            ranges[-1].last = index
+        else:
+            ranges.append(jobs.IndexRange(first=index, last=index, step=1))
+    return ranges

@@ -27,6 +27,12 @@ __all__ = ["Duration", "Message", "budgets", "cluster", "destinations", "identit
 RESULTS_RULES = 9
 #: The version that has budgets and cost limits.
 BUDGETS_RULES = 9
+#: The version that keeps superseded results by revision, and retries tasks by their states.
+REVISION_RULES = 10
+#: The version that has `rows:` inputs, and local files of single tasks.
+TASK_INPUTS_RULES = 10
+#: The variable that marks a job of calls. `_calls/sizes.py` describes its value.
+CALLS_VARIABLE = "MILLGRID_CALLS"
 
 Req = TypeVar("Req", bound=Message)
 Res = TypeVar("Res", bound=Message)

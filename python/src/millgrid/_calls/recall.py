@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from .._grid import Grid
-from .._watch import pages
+from .._watch import pages, ranges_of
 from .._wire import CANCEL_JOB, jobs, request_id
 
 
@@ -16,27 +16,16 @@ def recall(grid: Grid, job_id: int, indexes: list[int], cancelling: Callable[[se
         indexes: The tasks' indexes, in their order.
         cancelling: Is told which are about to be cancelled.
     """
-    asked = jobs.ListTasksRequest(job_id=job_id, ranges=_ranges(indexes))
+    asked = jobs.ListTasksRequest(job_id=job_id, ranges=ranges_of(indexes))
     waiting = (jobs.TASK_STATE_QUEUED, jobs.TASK_STATE_WAITING)
     found = list(pages(grid, asked))
     begun = {task.index for task in found if task.attempt or task.state not in waiting}
     if cancel := [index for index in indexes if index not in begun]:
         cancelling(set(cancel))
         request = jobs.CancelJobRequest(
-            request_id=request_id(), job_id=job_id, reason="the future was cancelled", ranges=_ranges(cancel)
+            request_id=request_id(), job_id=job_id, reason="the future was cancelled", ranges=ranges_of(cancel)
         )
         grid.call(CANCEL_JOB, request)
         asked.page_token = ""
         found = list(pages(grid, asked))
     return {task.index for task in found if task.state == jobs.TASK_STATE_CANCELLED and not task.attempt}
-
-
-def _ranges(indexes: list[int]) -> list[jobs.IndexRange]:
-    """Compresses sorted indexes into ranges."""
-    ranges: list[jobs.IndexRange] = []
-    for index in indexes:
-        if ranges and ranges[-1].last == index - 1:
-            ranges[-1].last = index
-        else:
-            ranges.append(jobs.IndexRange(first=index, last=index, step=1))
-    return ranges
