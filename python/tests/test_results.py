@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import subprocess
 import sys
@@ -11,9 +12,27 @@ from pathlib import Path
 import millgrid
 import pytest
 
+RECORD = ".millgrid-fetch.json"
+
 
 def tree(directory: Path) -> dict[str, str]:
-    return {str(path.relative_to(directory)): path.read_text() for path in directory.rglob("*") if path.is_file()}
+    files = (path for path in directory.rglob("*") if path.is_file() and path.name != RECORD)
+    return {str(path.relative_to(directory)): path.read_text() for path in files}
+
+
+def fetch_with_cli(client: millgrid.DevClient, job: millgrid.Job, to: Path, *options: str) -> str:
+    """Returns what the command says."""
+    environment = {name: value for name, value in client.grid.environment().items() if name.startswith("MILLGRID")}
+    environment |= {"HOME": str(to.parent), "AWS_EC2_METADATA_DISABLED": "true"}
+    command = [client.grid.program, "fetch", str(job.id), "--to", str(to), *options]
+    return subprocess.run(command, check=True, env=environment, capture_output=True, text=True).stderr
+
+
+def recorded(directory: Path) -> dict[str, tuple[int, str]]:
+    """The job and the status of each result in a directory's record."""
+    jobs = json.loads((directory / RECORD).read_text())["jobs"]
+    attempts = [(job["job_id"], task) for job in jobs for task in job["tasks"]]
+    return {file["path"]: (job_id, task["status"]) for job_id, task in attempts for file in task["files"]}
 
 
 @pytest.fixture
@@ -47,18 +66,73 @@ def test_a_sweep_is_fixed_and_fetched(
     assert first.project_hash != second.project_hash
     assert (str(second.time_limit), second.env) == ("1:00:00", {"WORD": "new"})
 
-    environment = {name: value for name, value in client.grid.environment().items() if name.startswith("MILLGRID")}
     for name in ("ours", "cli"):
         (tmp_path / name).mkdir(exist_ok=True)
         (tmp_path / name / "tasks.csv").write_text("the user's own")
     for options in ([], ["--failed"]):
         job.fetch(tmp_path / "ours", failed=bool(options))
-        command = [client.grid.program, "job", "fetch", str(job.id), "--to", str(tmp_path / "cli"), *options]
-        subprocess.run(
-            command, check=True, env={**environment, "HOME": str(tmp_path), "AWS_EC2_METADATA_DISABLED": "true"}
-        )
+        fetch_with_cli(client, job, tmp_path / "cli", *options)
+        assert (tmp_path / "ours" / RECORD).read_text() == (tmp_path / "cli" / RECORD).read_text()
         assert tree(tmp_path / "ours") == tree(tmp_path / "cli")
     assert tree(tmp_path / "ours/1") == {"out/a b": "new", "attempt-1/out/a b": "old"}
+
+
+@pytest.mark.usefixtures("without_boto3")
+def test_either_client_names_and_replaces_what_the_other_fetched(
+    client: millgrid.DevClient, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    out = tmp_path / "out"
+    command = ["sh", "-c", f"printf '{{x}}' > n; touch {RECORD}"]
+    wide = client.submit(command, sweep={"x": [1, 2, 3]}, outputs=["n"], name="wide").wait(60)
+    narrow = client.submit(command, sweep={"x": [None]}, outputs=["n", RECORD], name="narrow")
+    fetch_with_cli(client, wide, out)
+    (out / "2/n").write_text("9")
+
+    narrow.wait(60).fetch(out)
+    assert f"overwrote 1 file of job {wide.id} (wide)" in caplog.text
+    assert f"also holds 2 files of job {wide.id} (wide): 1/, 2/" in caplog.text
+    assert f"also holds 2 files of job {wide.id} (wide)" in fetch_with_cli(client, narrow, out)
+
+    narrow.fetch(out, replace=True)
+    table = "directory,state,row.x\n0,succeeded,\n"
+    assert tree(out) == {"0/n": "", f"0/output{RECORD}": "", "2/n": "9", "tasks.csv": table}
+    assert "kept because they have changed" in caplog.text
+
+    fetch_with_cli(client, wide, out, "--replace")
+    assert recorded(out) == {f"{index}/n": (wide.id, "current") for index in range(3)}
+
+
+@pytest.mark.usefixtures("without_boto3")
+def test_a_retry_supersedes_results_and_puts_their_readers_out_of_date(
+    client: millgrid.DevClient, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    out = tmp_path / "out"
+    with client.flow("stale") as flow:
+        script = "printf $V > n; test $V = new || touch extra"
+        outputs = {"n": millgrid.Output(), "extra": millgrid.Output(optional=True)}
+        step = flow.submit(["sh", "-c", script], sweep={"x": [1]}, env={"V": "old"}, outputs=outputs, name="step")
+        inputs = [step.output("n"), step.rows()]
+        merged = flow.submit(["sh", "-c", "cat n tasks.csv > all"], inputs=inputs, outputs=["all"])
+    merged.wait(60).raise_for_status()
+    step.fetch(out)
+
+    step.retry(env={"V": "new"}).wait(60)
+    assert "reruns 1 task that had succeeded; the earlier files stay available" in caplog.text
+    assert f"the results of dependent job {merged.id} are now out of date" in caplog.text
+    assert [one.path for one in step.outputs()] == ["n"]
+    step.fetch(out)
+    assert recorded(out) == {"0/n": (step.id, "current"), "0/extra": (step.id, "superseded")}
+    assert "that a retry has superseded: 0/" in caplog.text
+
+    step.fetch(tmp_path / "before", revision=0)
+    assert tree(tmp_path / "before/0") == {"n": "old", "extra": ""}
+
+    merged.fetch(tmp_path / "merged")
+    assert f"job {merged.id}: the results of 1 task are out of date" in caplog.text
+    step.retry(dependents="all")
+    assert merged.wait(60).explain().out_of_date is None
+    merged.fetch(tmp_path / "merged")
+    assert tree(tmp_path / "merged") == {"all": "newdirectory,state,row.x\n0,succeeded,1\n"}
 
 
 @pytest.mark.usefixtures("without_boto3")
@@ -104,3 +178,11 @@ def test_a_cancel_shortens_the_grace_period(client: millgrid.DevClient) -> None:
     assert next(job.logs(follow=True)) == "ready\n"
     assert job.cancel(grace="1s") == 1
     assert job.wait(60).state == "cancelled"
+
+
+def test_a_stopped_sweep_is_resumed(client: millgrid.DevClient, caplog: pytest.LogCaptureFixture) -> None:
+    job = client.submit(["sh", "-c", "test $OK"], array=2, max_running=1, max_failures=1).wait(60)
+    assert [task.state for task in job.tasks()] == ["failed", "cancelled"]
+    job.retry(failed=True).wait(60)
+    assert "`retry(unfinished=True)` runs them too" in caplog.text
+    assert job.retry(unfinished=True, env={"OK": "1"}).wait(60).state == "succeeded"

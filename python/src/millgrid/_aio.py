@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from ._calls.executor import GridExecutor
     from ._calls.payload import CallOptions
+    from ._calls.results import Outcome
     from ._spec import Options, Time
     from ._when import When
     from ._wire import jobs
@@ -77,15 +78,23 @@ class AsyncJob:
         """A picture of the job: each attempt by worker and time, and the states of its tasks over time."""
         return await asyncio.to_thread(self.sync.plot)
 
-    async def outputs(self, indexes: str | int | range | None = None) -> list[OutputObject]:
-        """The objects that the job's tasks have published."""
-        return await asyncio.to_thread(self.sync.outputs, indexes)
+    async def outputs(
+        self, indexes: str | int | range | None = None, *, revision: int | None = None
+    ) -> list[OutputObject]:
+        """The objects that the job's tasks have published; see `Job.outputs`."""
+        return await asyncio.to_thread(self.sync.outputs, indexes, revision=revision)
 
     async def fetch(
-        self, to: str | os.PathLike[str], indexes: str | int | range | None = None, *, failed: bool = False
+        self,
+        to: str | os.PathLike[str],
+        indexes: str | int | range | None = None,
+        *,
+        failed: bool = False,
+        revision: int | None = None,
+        replace: bool = False,
     ) -> list[Path]:
         """Downloads the job's outputs, or the files that its failed attempts left; see `Job.fetch`."""
-        return await asyncio.to_thread(self.sync.fetch, to, indexes, failed=failed)
+        return await asyncio.to_thread(self.sync.fetch, to, indexes, failed=failed, revision=revision, replace=replace)
 
     async def clean(self) -> int:
         """Deletes an ended job's files from the grid's place. Returns their size in bytes."""
@@ -139,6 +148,27 @@ class AsyncJob:
         await self.wait(timeout)
         values: list[Any] = await asyncio.to_thread(self.sync.results)
         return values
+
+    async def result(self, timeout: float | None = None) -> Any:
+        """The return value of a job of one call; waits for it."""
+        await self.wait(timeout)
+        return await asyncio.to_thread(self.sync.result)
+
+    async def outcomes(self, timeout: float | None = None) -> list[Outcome]:
+        """Each call's return value or exception, in their order; waits for them."""
+        await self.wait(timeout)
+        return await asyncio.to_thread(self.sync.outcomes)
+
+    async def successful(self, timeout: float | None = None) -> list[Any]:
+        """The return values of the successful calls, in their order; waits for all."""
+        await self.wait(timeout)
+        return await asyncio.to_thread(self.sync.successful)
+
+    def as_completed(
+        self, timeout: float | None = None, *, return_exceptions: bool = False
+    ) -> AsyncIterator[tuple[int, Any]]:
+        """The calls' return values as they end, each with its number; see `Job.as_completed`."""
+        return _iterate(lambda: self.sync.as_completed(timeout, return_exceptions=return_exceptions))
 
     def events(self, *, tasks: bool = True) -> AsyncIterator[Event]:
         """Changes of the job and its tasks as they happen, until it has ended."""
@@ -229,7 +259,7 @@ class AsyncClient:
         return AsyncFlow(self.sync.flow(name))
 
     async def job(self, job_id: int | str) -> AsyncJob:
-        """A job by its number, or `"last"`."""
+        """A job by its number, or your newest: `"last"`, or of a name."""
         return AsyncJob(await asyncio.to_thread(self.sync.job, job_id))
 
     async def jobs(self, **options: Any) -> list[JobInfo]:

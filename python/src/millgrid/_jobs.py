@@ -11,19 +11,24 @@ import time
 import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from . import _grammar as grammar
-from . import _change, _logs, _retry, _watch
+from . import _change, _logs, _out_of_date, _watch
 from ._errors import JobFailed, MillgridError, WaitTimeout
-from ._fetch import JobFiles, written_files
+from ._fetch.fetch import fetch
+from ._fetch.listing import JobFiles, Selection, written_files
 from ._notebook import in_notebook, job_html, live
 from ._notice import logger
 from ._plot import Plot
+from ._retry.change import change as retry_change
+from ._retry.dependents import Retries, Scope
+from ._retry.send import UNFINISHED
 from ._spec import Time
 from ._text import one_line
 from ._views import Event, Explanation, JobInfo, OutputObject, Progress, Task, TaskCounts, Tasks
 from ._wire import (
+    CALLS_VARIABLE,
     CANCEL_JOB,
     DELETE_RESULTS,
     EXPLAIN_JOB,
@@ -41,6 +46,7 @@ from ._wire import (
 
 if TYPE_CHECKING:
     from ._calls.output import Stream
+    from ._calls.results import Outcome
     from ._client import Client
 
 #: Lines of the log that an error shows.
@@ -67,8 +73,10 @@ class Job:
         return f"<Job {self.id}>"
 
     def _repr_html_(self) -> str:
-        info = self.info()
-        return job_html(info, note=self._note(info))
+        job = self._get()
+        info = JobInfo.of(job)
+        notes = (self._note(info), _out_of_date.sentence(self._client._grid, job))
+        return job_html(info, note="; ".join(filter(None, notes)))
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Job) and other.id == self.id
@@ -129,32 +137,52 @@ class Job:
         answer = self._client._grid.call(LIST_PROGRESS, jobs.ListProgressRequest(job_ids=[self.id], index=index))
         return next((Progress(one.done, one.total, one.message) for one in answer.progress), None)
 
-    def outputs(self, indexes: str | int | range | None = None) -> list[OutputObject]:
-        """The objects that the job's tasks have published. Those of a task with very many are read from S3
-        (`millgrid[s3]`), unless they are in the grid's place."""
-        pages = JobFiles(self._client, self._get()).pages(_selection(indexes))
-        found = [OutputObject(one.index, one.attempt, one.path, one.url, one.size, one.etag) for page in pages for one in page]
-        return sorted(found, key=lambda one: one.index)
+    def outputs(self, indexes: str | int | range | None = None, *, revision: int | None = None) -> list[OutputObject]:
+        """The objects that the latest attempts of the job's succeeded tasks have published. Those of a task with very
+        many are read from S3 (`millgrid[s3]`), unless they are in the grid's place.
+
+        Args:
+            indexes: `7`, `"0-9,12"` or a range; all by default.
+            revision: Those of this revision instead, even if a retry has superseded them.
+        """
+        job = self._get()
+        files = JobFiles(self._client, job, Selection(_selection(indexes), revision=revision))
+        found = sorted(map(OutputObject.of, files), key=lambda one: one.index)
+        _out_of_date.warn(self._client._grid, job)
+        return found
 
     def fetch(
-        self, to: str | os.PathLike[str], indexes: str | int | range | None = None, *, failed: bool = False
+        self,
+        to: str | os.PathLike[str],
+        indexes: str | int | range | None = None,
+        *,
+        failed: bool = False,
+        revision: int | None = None,
+        replace: bool = False,
     ) -> list[Path]:
-        """Downloads the outputs that the job's tasks have published so far, and logs a warning about missing ones.
+        """Downloads the outputs that the job's tasks have published so far, and records where they came from in
+        `.millgrid-fetch.json`, as `millgrid fetch` does.
 
-        Outputs in the grid's place need only your login. Others need `millgrid[s3]` and AWS credentials.
+        It logs warnings about missing and out-of-date results, and about those of other jobs and attempts in the
+        directory. Outputs in the grid's place need only your login. Others need `millgrid[s3]` and AWS credentials.
 
         Args:
             to: A directory, in which files of the same names are replaced. An array has a directory for each index,
                 and a sweep also `tasks.csv` with their parameters.
             indexes: `7`, `"0-9,12"` or a range; all by default.
-            failed: The files that failed attempts left instead, each below `attempt-N/`. They are kept for a day.
+            failed: The files that failed and cancelled attempts left instead, each below `attempt-N/`. They are kept
+                for a day.
+            revision: The results of this revision instead, even if a retry has superseded them; 0 is the job as it
+                was submitted.
+            replace: Delete the files that earlier fetches wrote into the directory, except those that you have changed.
         Returns:
             The paths of the downloaded files.
         Raises:
-            NotFound: A file has expired or was deleted.
+            NotFound: A file has expired or was deleted. The others were downloaded.
             StorageError: A download failed.
         """
-        return JobFiles(self._client, self._get(), failed=failed).fetch(Path(to).expanduser(), _selection(indexes))
+        selection = Selection(_selection(indexes), failed=failed, revision=revision)
+        return fetch(JobFiles(self._client, self._get(), selection), to, replace=replace)
 
     # Following the job
 
@@ -333,7 +361,7 @@ class Job:
             raise grammar.refuse("stream", f"`{stream}` is neither `stdout` nor `stderr`")
         at = -tail_bytes if tail_bytes else 0
         spec = (self._known if self._known is not None and self._known.HasField("spec") else self._get()).spec
-        if stream is None and "MILLGRID_CALLS" in spec.env:
+        if stream is None and CALLS_VARIABLE in spec.env:
             stream = "stderr"  # Their standard output is for their results.
 
         def of(task: int) -> Iterator[_logs.LogLine]:
@@ -380,6 +408,7 @@ class Job:
         indexes: str | int | range | None = None,
         *,
         failed: bool = False,
+        unfinished: bool = False,
         cpus: float | str | None = None,
         mem: str | None = None,
         gpus: int | None = None,
@@ -388,28 +417,37 @@ class Job:
         ship: str | os.PathLike[str] | None = None,
         image: str | None = None,
         env: Mapping[str, str] | None = None,
-        dependents: bool = False,
+        dependents: bool | Literal["skipped", "all"] = False,
     ) -> Job:
         """New attempts for ended tasks: all, some, or those that failed; with other resources if any are given.
 
-        A change makes a new `Revision`, which holds for all attempts that start afterwards.
+        A change makes a new `Revision`, which holds for all attempts that start afterwards. Warnings name the results
+        that the retry supersedes, and the dependent jobs that stay skipped or become out of date.
 
         Args:
+            failed: Only tasks that failed.
+            unfinished: Only tasks that haven't succeeded: failed, cancelled and skipped ones.
             time: A new time limit for each attempt.
             ship: A directory in place of the shipped one. Without it, tasks run the code as it was last shipped.
             image: Another image.
             env: Variables to add or replace.
-            dependents: Also retry the skipped tasks of your jobs that depend on this one.
+            dependents: Also retry the skipped tasks of your jobs that depend on this one. With `"all"`, also those that
+                had succeeded: they wait for this job again.
         Raises:
             Denied: Only the job's owner may give `ship`, `image` or `env`.
         """
+        if failed and unfinished:
+            raise grammar.refuse("unfinished", "it includes the failed tasks", "give `failed` or `unfinished`")
         grid = self._client._grid
+        retries = Retries(grid, Scope.of(dependents))
         for name, value in {"time": time, "ship": ship, "image": image, "env": env}.items():
             if value is not None:
                 grid.require_rules(name, RESULTS_RULES)
         request = jobs.RetryJobRequest(
             request_id=request_id(), job_id=self.id, ranges=_selection(indexes), failed_only=failed
         )
+        if unfinished:
+            request.states.extend(UNFINISHED)
         if cpus is not None:
             request.resources.cpu_milli = grammar.cpu_milli("cpus", cpus)
         if mem is not None:
@@ -420,14 +458,15 @@ class Job:
             request.resources.scratch_gib = grammar.gib("scratch", scratch)
         if time is not None:
             request.time_limit.CopyFrom(grammar.duration("time", time))
-        old = self._get().spec
-        if (change := _retry.change(self._client, old, ship, image, env)).ListFields():
+        before = self._get()
+        if (change := retry_change(self._client, before.spec, ship, image, env)).ListFields():
             request.change.CopyFrom(change)
-        retried = grid.call(RETRY_JOB, request)
-        if ship is None and any(archive.path == "." for archive in old.archives):
+        retries.retry(before, request)
+        if ship is None and any(archive.path == "." for archive in before.spec.archives):
             logger.warning("millgrid: job %d runs its project as it was last shipped; `ship=` sends changes", self.id)
-        if dependents:
-            _retry.retry_dependents(grid, retried)
+        if failed and before.spec.max_failures and before.tasks.cancelled:
+            left_out = "`failed=True` leaves out the tasks that `max_failures` cancelled"
+            logger.warning("millgrid: job %d: %s; `retry(unfinished=True)` runs them too", self.id, left_out)
         return self
 
     def _rerun(self, index: int) -> None:
@@ -496,6 +535,46 @@ class Job:
         from ._calls.results import results
 
         return results(self._client, self, timeout)
+
+    def result(self, timeout: float | None = None) -> Any:
+        """The return value of a job of one call; waits for it.
+
+        Raises:
+            Whatever the call raised, as itself; `JobFailed` if it was skipped.
+            InvalidArgument: The job isn't a job of one call.
+            WaitTimeout: Time ran out; the job goes on.
+        """
+        from ._calls.results import only_result
+
+        return only_result(self._client, self, timeout)
+
+    def outcomes(self, timeout: float | None = None) -> list[Outcome]:
+        """Each call's return value or exception, in their order; waits for them."""
+        from ._calls.results import outcomes
+
+        return outcomes(self._client, self, timeout)
+
+    def successful(self, timeout: float | None = None) -> list[Any]:
+        """The return values of the successful calls, in their order; waits for all."""
+        return [outcome.value for outcome in self.outcomes(timeout) if outcome.error is None]
+
+    def as_completed(
+        self, timeout: float | None = None, *, return_exceptions: bool = False
+    ) -> Iterator[tuple[int, Any]]:
+        """The calls' return values as they end, each with its number, from 0 on in the order of the arguments.
+
+        Args:
+            timeout: Seconds from the first one that is asked for on; none: for ever.
+            return_exceptions: What a call raised takes the place of its value, and ends nothing.
+        Raises:
+            Whatever a call raised, as itself, unless exceptions are returned.
+            WaitTimeout: Time ran out; the job goes on.
+        """
+        from ._calls.results import as_they_come
+
+        for ended in as_they_come(self._client, self, timeout):
+            for number, outcome in enumerate(ended.outcomes, ended.first_call):
+                yield number, outcome.error if outcome.error is not None and return_exceptions else outcome.get()
 
 
 @contextlib.contextmanager

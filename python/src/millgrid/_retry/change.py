@@ -1,4 +1,4 @@
-"""The parts of a retry beyond its one call: a new project, image or variables, and the skipped dependents."""
+"""What a retry changes in a job: its project, image or variables."""
 
 from __future__ import annotations
 
@@ -7,18 +7,16 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ._errors import Conflict
-from ._files import add_inputs
-from ._grammar import refuse
-from ._notice import logger
-from ._ship.project import Project
-from ._spec import needs
-from ._text import one_line
-from ._wire import GET_JOB, LIST_TASKS, RETRY_JOB, jobs, request_id
+from .._files import add_inputs
+from .._grammar import refuse
+from .._notice import logger
+from .._ship.project import Project
+from .._spec import needs
+from .._text import one_line
+from .._wire import CALLS_VARIABLE, jobs
 
 if TYPE_CHECKING:
-    from ._client import Client
-    from ._grid import Grid
+    from .._client import Client
 
 
 def change(
@@ -42,7 +40,7 @@ def change(
 
 
 def _add_project(changed: jobs.JobChange, client: Client, old: jobs.JobSpec, ship: str | os.PathLike[str]) -> None:
-    is_call = "MILLGRID_CALLS" in old.env
+    is_call = CALLS_VARIABLE in old.env
     if is_call and all(archive.path != "." for archive in old.archives):
         raise refuse("ship", "these calls were submitted without a shipped directory", "submit them again")
     environment, new = old.python_environment, jobs.JobSpec()
@@ -65,25 +63,3 @@ def _add_project(changed: jobs.JobChange, client: Client, old: jobs.JobSpec, shi
         kept.append("functions from your main script or notebook")
     if kept:
         logger.warning("millgrid: `ship` doesn't replace %s; for that, submit a new job", ", ".join(kept))
-
-
-def retry_dependents(grid: Grid, retried: jobs.Job) -> None:
-    """Lets the skipped tasks of dependent jobs wait again. Lower ids come first, because the others may need them."""
-    skipped = set(retried.skipped_dependents)
-    while skipped:
-        skipped.remove(job_id := min(skipped))
-        try:
-            skipped.update(_retry_skipped(grid, job_id).skipped_dependents)
-        except Conflict as error:  # It also waits for another job that has failed.
-            logger.warning("millgrid: job %d stays skipped: %s", job_id, error.message)
-
-
-def _retry_skipped(grid: Grid, job_id: int) -> jobs.Job:
-    job = grid.call(GET_JOB, jobs.GetJobRequest(job_id=job_id))
-    if job.tasks.skipped == job.task_count:
-        return grid.call(RETRY_JOB, jobs.RetryJobRequest(request_id=request_id(), job_id=job_id))
-    for page in grid.pages(LIST_TASKS, jobs.ListTasksRequest(job_id=job_id, states=[jobs.TASK_STATE_SKIPPED])):
-        # No ranges would mean all tasks.
-        if ranges := [jobs.IndexRange(first=task.index, last=task.index, step=1) for task in page.tasks]:
-            job = grid.call(RETRY_JOB, jobs.RetryJobRequest(request_id=request_id(), job_id=job_id, ranges=ranges))
-    return job
