@@ -91,3 +91,22 @@ def test_tracked_files_are_shipped_unless_another_rule_wins(client: millgrid.Dev
     assert not (tmp_path / "ran").exists()
     git(project, "ls-files")
     assert (tmp_path / "ran").exists(), "git by itself runs the configured program"
+
+
+def test_a_job_has_the_commit_of_its_project(
+    client: millgrid.DevClient, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    project = repository(tmp_path, {"code": "a", ".gitattributes": "code filter=spy"}, ["code", ".gitattributes"])
+    git(project, "commit", "-qm", "first")
+    git(project, "config", "filter.spy.clean", "touch .git/ran; cat")
+    (project / "code").write_text("a")
+    head = git(project, "rev-parse", "HEAD").strip()
+
+    job = client.submit(["touch", "n"], ship=project, outputs=["n"]).wait(60)
+    assert (job.info().git_commit, job.info().git_dirty) == (head, False)
+    assert not (project / ".git/ran").exists()
+
+    job.fetch(project / "out")
+    assert f'"git_commit": "{head}"' in (project / "out/.millgrid-fetch.json").read_text()
+    assert [one.git_dirty for one in job.retry(ship=project).info().revisions] == [False, True]
+    assert "add the line `/out/` to `.millgridignore`" in caplog.text

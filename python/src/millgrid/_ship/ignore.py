@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from .._fetch.record import NAME as FETCH_RECORD
 from .._grammar import refuse
 from . import tracked
 from .pattern import Pattern, expand_braces
@@ -81,7 +82,10 @@ class Rules:
             return False
         if is_directory:
             is_environment = os.path.lexists(path / "pyvenv.cfg") or os.path.isdir(path / "conda-meta")
-            return not is_environment and path.name != "__pycache__"
+            if is_environment or path.name == "__pycache__":
+                return False
+            self._note_if_fetched(path)
+            return True
         if not is_link and (_is_dotenv(path.name) or _is_private_key(path)):
             secrets.append(path)
             return False
@@ -89,6 +93,17 @@ class Rules:
             hint = "list it in `.millgridignore`, with `!` if tasks need it"
             self.notes.append(f"`{path.relative_to(self.project)}` is sent, and may hold credentials; {hint}")
         return True
+
+    def _note_if_fetched(self, directory: Path) -> None:
+        """Warns of fetched results, which change the project with every fetch."""
+        # A line such as `out/*` leaves out all that matters.
+        if not os.path.isfile(directory / FETCH_RECORD) or not self.inside(directory).ships(directory / "0", []):
+            return
+
+        name = directory.relative_to(self.project).as_posix()
+        line = "/" + re.sub(r"[\\*?\[{ ]", r"\\\g<0>", name) + "/"
+        problem = f"`{name}` holds the results of a fetch and is shipped too, which defeats `reuse`"
+        self.notes.append(f"{problem}; add the line `{line}` to `.millgridignore`")
 
     def _git_ignores(self, path: Path, is_directory: bool) -> bool:
         return self.excluded or bool(_verdict(self.git, path, is_directory))
