@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from millgrid import DevClient
 from millgrid._config import Settings
 from millgrid._errors import Conflict
 from millgrid._grid import Grid
-from millgrid._skew import FIELDS
+from millgrid._skew import FIELDS, Rules
 from millgrid._wire import GET_HISTORY, PLAN_JOBS, SUBMIT_JOB, SUBMIT_JOBS, jobs
 
 RELEASED = [("image", 7), ("reuse", 7), ("outputs.stream", 7), ("checkpoint", 6), ("requeue_exit", 6), ("secrets", 5)]
@@ -63,3 +65,25 @@ def test_a_new_field_waits_for_the_rules_that_know_it(field: str, rules: int, mo
     for method, request in calls:
         grid.call(method, request)
     assert called[4:] == [GET_HISTORY, SUBMIT_JOB, SUBMIT_JOBS, PLAN_JOBS]
+
+
+def test_a_grid_at_rules_9_refuses_what_needs_rules_10(
+    client: DevClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    job = client.submit(["sh", "-c", "test {index}$OK != 1"], array=2).wait(60)
+    (tmp_path / "0").touch()
+    monkeypatch.setattr(client._grid._rules, "_followed", 9)
+    monkeypatch.setattr(Rules, "follows", lambda self, rules, ask: rules <= 9)
+
+    uses: list[Callable[[], object]] = [
+        lambda: job.fetch(tmp_path, revision=0),
+        lambda: job.outputs(revision=0),
+        lambda: job.retry(dependents="all"),
+        lambda: client.submit(["true"], each=["a"], outputs=["n"], reuse="row"),
+        lambda: client.submit(["true"], inputs=[f"rows:{job.id}"]),
+        lambda: client.submit(["true"], inputs={"x": f"{tmp_path}/{{index}}"}),
+    ]
+    for use in uses:
+        with pytest.raises(Conflict, match="the grid follows rules 9, and `.*` needs 10"):
+            use()
+    assert [task.attempt for task in job.retry(unfinished=True, env={"OK": "1"}).wait(60).tasks()] == [1, 2]

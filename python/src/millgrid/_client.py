@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import time
 from collections.abc import Sequence
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from . import _config
+from . import _config, _names
 from ._blobs import Blobs
 from ._budgets import Budget, BudgetWarnings
 from ._flow import Flow
@@ -29,9 +30,9 @@ from ._when import When, timestamp
 from ._wire import (
     BACKFILL_SCHEDULE,
     BUDGETS_RULES,
+    CALLS_VARIABLE,
     CLUSTER_STATUS,
     DELETE_SCHEDULE,
-    GET_JOB,
     GET_SCHEDULE,
     LIST_BUDGETS,
     LIST_JOBS,
@@ -153,7 +154,7 @@ class Client:
             Unavailable, Unreachable, TimedOut: No answer within the client's timeout. The error's `request_id` given
                 as an option makes it safe to repeat.
         """
-        rest: Options = {**options}
+        rest = _names.with_numbers(self._grid, options)
         given = rest.pop("request_id", None)
         if given == "":
             raise refuse("request_id", "it is empty", "leave it out to get a random one")
@@ -167,7 +168,7 @@ class Client:
 
     def plan(self, command: Sequence[str] | str, **options: Unpack[Options]) -> Plan:
         """Validates a job and says what fits where; submits nothing."""
-        rest: Options = {**options}
+        rest = _names.with_numbers(self._grid, options)
         rest.pop("request_id", None)
         spec = build(command, rest, self.settings.queue, self._blobs.store, Archives(self._grid, dry_run=True))
         plan = self._grid.call(PLAN_JOBS, jobs.PlanJobsRequest(specs=[spec])).plans[0]
@@ -181,20 +182,27 @@ class Client:
         return Flow(self, name)
 
     def job(self, job_id: int | str) -> Job:
-        """A job by its number, or `"last"`: your newest.
+        """A job by its number, or `"last"` for your newest, or a name for your newest job of that name.
+
+        For a job of functions it returns `Calls`, as `RemoteFunction.map` did.
 
         Raises:
             NotFound: There is no such job.
         """
-        request = jobs.GetJobRequest(last=True) if job_id == "last" else jobs.GetJobRequest(job_id=int(job_id))
-        known = self._grid.call(GET_JOB, request)
-        return Job(self, known.id, known)
+        known = _names.find(self._grid, job_id)
+        if CALLS_VARIABLE not in known.spec.env:
+            return Job(self, known.id, known)
+
+        from ._calls.remote import Calls
+
+        return Calls(self, known.id, known)
 
     def jobs(
         self,
         *,
         all: bool = False,
         states: Sequence[str] = (),
+        name: str | None = None,
         queue: str = "",
         labels: dict[str, str] | None = None,
         since: datetime.datetime | None = None,
@@ -205,6 +213,7 @@ class Client:
         Args:
             all: Everyone's jobs, and ended ones, too.
             states: Only jobs in these states, e.g. `running`.
+            name: Only jobs with exactly this name, and ended ones, too.
             queue: Only jobs of this queue.
             labels: Only jobs that have all of these.
             since: Only jobs that were created after this time.
@@ -220,6 +229,8 @@ class Client:
             stamp = Timestamp()
             stamp.FromDatetime(since)
             request.created_after.CopyFrom(stamp)
+        if name is not None:
+            return [JobInfo.of(job) for job in itertools.islice(_names.named(self._grid, request, name), limit)]
         found: list[JobInfo] = []
         while limit is None or len(found) < limit:
             request.page_size = 1000 if limit is None else min(1000, limit - len(found))
@@ -230,13 +241,13 @@ class Client:
             request.page_token = page.next_page_token
         return found[:limit]
 
-    def wait(self, *waited: Job | int, timeout: float | None = None, any: bool = False) -> list[Job]:
+    def wait(self, *waited: Job | int | str, timeout: float | None = None, any: bool = False) -> list[Job]:
         """Waits for all of several jobs, or for any of them, `timeout` seconds at most; returns those that have ended.
 
         Raises:
             WaitTimeout: Time ran out; the jobs go on.
         """
-        handles = [self.job(one) if isinstance(one, int) else one for one in waited]
+        handles = [self.job(one) if isinstance(one, int | str) else one for one in waited]
         return _wait_all(self, handles, timeout, any_one=any)
 
     # Schedules
@@ -270,6 +281,7 @@ class Client:
             raise refuse("request_id", "a schedule is identified by its name", "leave it out")
         request = set_request(name, cron, tz, overlap, catch_up)
         request.request_id = request_id()
+        options = _names.with_numbers(self._grid, options)
         request.specs.append(build(command, options, self.settings.queue, self._blobs.store, self._archives, scheduled=True))
         return Schedule.of(self._grid.call(SET_SCHEDULE, request))
 

@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 
 #: A local file up to this size is stored by the coordinators; a larger one goes through S3.
 MAX_LOCAL_FILE_BYTES = 1 << 20
+#: The path of a table of rows, unless its input names one.
+_TABLE_PATH = "tasks.csv"
+_NUMBERED_JOB = re.compile(r"job:\d+(\.(\d+(-\d+(:\d+)?)?|[^/]*\{[A-Za-z_][A-Za-z0-9_.]*\}[^/]*))?/")
 
 #: Stores bytes of at most 256 KiB, and gives their hash.
 Store = Callable[[bytes], bytes]
@@ -25,7 +28,7 @@ Inputs = Mapping[str, str | os.PathLike[str]] | Sequence[str | os.PathLike[str]]
 
 
 class StepOutput(str):
-    """The source `job:0/PATH`, in which the grid puts the number of a job of the same flow."""
+    """The source `job:0/PATH` or `rows:0`, in which the grid puts the number of a job of the same flow."""
 
     job: FlowJob
 
@@ -52,7 +55,7 @@ def check_inputs(inputs: Inputs) -> list[tuple[str, str]]:
             raise refuse("inputs", f"{source!r} is neither a path nor a URL")
         text = os.fspath(source)
         if isinstance(source, StepOutput) and source.job._id:
-            text = text.replace("job:0", f"job:{source.job.id}", 1)
+            text = text.replace(":0", f":{source.job.id}", 1)
         _check_source(text)
         path = _own_name(text) if path is None else path
         check_below(path, "inputs")
@@ -81,14 +84,40 @@ def check_below(path: str, field: str) -> None:
         raise refuse(field, f"`{path}` is not a path below the task's directory")
 
 
+def has_scheme(source: str) -> bool:
+    """Whether a source names objects, or the outputs or rows of a job."""
+    return "://" in source or source.startswith(("job:", "rows:"))
+
+
+def is_per_task(source: str) -> bool:
+    """Whether a source has no scheme of its own, and each task's values decide which file or URL it is."""
+    return not has_scheme(source) and bool(placeholders(source)) and not os.path.exists(os.path.expanduser(source))
+
+
+def job_word(source: str) -> str | None:
+    """The word for the job in a source `job:WORD[.INDEX]/PATH` or `rows:WORD`; `None` for any other source."""
+    if source.startswith("rows:"):
+        return source.removeprefix("rows:")
+    if not source.startswith("job:") or "/" not in source:
+        return None
+
+    task = source.removeprefix("job:").partition("/")[0]
+    if number := re.match(r"[0-9]*(?=\.|$)", task):
+        return number[0]
+    # Both a name and a placeholder may contain dots.
+    indexed = re.fullmatch(r"([^{]*)\.[0-9]*(\{.*)?", task)
+    return indexed[1] if indexed else task
+
+
 def _is_local(source: str) -> bool:
-    from_row = source.startswith("{") and placeholders(source) and not os.path.exists(source)
-    return not ("://" in source or source.startswith("job:") or from_row)
+    return not has_scheme(source) and not is_per_task(source)
 
 
 def _own_name(source: str) -> str:
     if _is_local(source):
         return os.path.basename(os.path.abspath(source))
+    if source.startswith("rows:"):
+        return _TABLE_PATH
     if source.startswith("https://"):
         source = re.split("[?#]", source)[0]
     return source.removeprefix("job:").partition("#sha256=")[0].rstrip("/").rpartition("/")[2]
@@ -103,14 +132,22 @@ def _check_source(text: str) -> None:
     elif text.startswith("job:"):
         if re.match("job:0[./]", text) and not isinstance(text, StepOutput):
             raise refuse("inputs", f"`{text}` names no job", "in a flow, pass `step.output(PATH)` unchanged")
-        if not re.match(r"job:\d+(\.(\d+(-\d+(:\d+)?)?|[^/]*\{[A-Za-z_][A-Za-z0-9_.]*\}[^/]*))?/", text):
-            raise refuse("inputs", f"`{text}` is not `job:41/PATH` or `job:41.7/PATH`")
+        word = job_word(text) or ""
+        is_name = bool(word) and not word.isdigit() and "{" not in word
+        if not is_name and not _NUMBERED_JOB.match(text):
+            raise refuse("inputs", f"`{text}` is not `job:41/PATH`, `job:41.7/PATH` or `job:NAME/PATH`")
+    elif text.startswith("rows:"):
+        if text == "rows:0" and not isinstance(text, StepOutput):
+            raise refuse("inputs", f"`{text}` names no job", "in a flow, pass `step.rows()` unchanged")
+        if re.fullmatch(r"rows:([0-9]+[.:/].*|.*\{.*)?", text):
+            hint = "a table has the rows of a whole job; to choose its path, write `{'table.csv': 'rows:41'}`"
+            raise refuse("inputs", f"`{text}` is not `rows:41` or `rows:NAME`", hint)
     elif text.startswith("https://"):
         if not re.fullmatch(r"https://[^/].*#sha256=([0-9A-Fa-f]{64}|.*\{.+\}.*)", text):
             hint = "write https://HOST/PATH#sha256=HEX, with the 64 digits that `sha256sum` prints"
             raise refuse("inputs", f"`{text}` needs its checksum", hint)
     elif "://" in text:
-        hint = "sources are `s3://bucket/key`, `job:41/PATH`, `https://HOST/PATH#sha256=HEX` or a local path"
+        hint = "sources are `s3://bucket/key`, `job:41/PATH`, `rows:41`, `https://HOST/PATH#sha256=HEX` or a local path"
         raise refuse("inputs", f"`{text}` can't be staged", hint)
 
 

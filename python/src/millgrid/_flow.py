@@ -11,6 +11,7 @@ from ._errors import MillgridError
 from ._files import Inputs, StepOutput, check_inputs
 from ._grammar import refuse
 from ._jobs import Job
+from ._names import with_numbers
 from ._spec import Options, build
 from ._wire import SUBMIT_JOBS, jobs, request_id
 
@@ -65,6 +66,12 @@ class FlowJob(Job):
         source.job = self
         return source
 
+    def rows(self) -> str:
+        """A source like `output`, for the table of this job's tasks and their parameters that `fetch` writes."""
+        source = StepOutput("rows:0")
+        source.job = self
+        return source
+
     def __repr__(self) -> str:
         return f"<Job {self._id}>" if self._id else f"<job {self._position} of flow {self._flow.name}>"
 
@@ -85,10 +92,7 @@ class FlowCall(FlowJob, Generic[T]):
             Whatever it raised, as itself; `JobFailed` if it never ran.
             WaitTimeout: Time ran out; the flow goes on.
         """
-        if self.wait(timeout).state == "skipped":
-            self.raise_for_status()
-        (value,) = self.results()
-        return cast(T, value)
+        return cast(T, super().result(timeout))
 
 
 class Flow:
@@ -119,8 +123,9 @@ class Flow:
 
         Args:
             what: A command; options are those of `Client.submit`, and `after=` and its like take jobs of this flow,
-                other jobs and numbers. Or a function, with its arguments: calls of this flow among them, at any depth,
-                stand for their results, and are waited for. What a function needs is said with `@millgrid.remote`.
+                other jobs, numbers and names. Or a function, with its arguments: calls of this flow among them, at any
+                depth, stand for their results, and are waited for. What a function needs is said with
+                `@millgrid.remote`.
         Raises:
             InvalidArgument: An option isn't valid.
             StorageError: A call, and no place on S3, through which results go on.
@@ -159,7 +164,7 @@ class Flow:
 
     def _programs(self, command: Sequence[str] | str, options: Options) -> FlowJob:
         edges: list[tuple[FlowJob, jobs.DependencyCondition, Sequence[int]]] = []
-        rest: dict[str, Any] = dict(options)
+        rest: dict[str, Any] = dict(with_numbers(self._client._grid, options))
         for name, condition in _CONDITIONS.items():
             asked = rest.pop(name, ())
             refs = list(asked) if isinstance(asked, Sequence) else [asked]

@@ -254,6 +254,11 @@ def placeholders(text: str) -> list[str]:
     return [found[1] for found in _PLACEHOLDER.finditer(text) if found[1]]
 
 
+def expand(text: str, values: Mapping[str, str]) -> str:
+    """Replaces placeholders as a worker does. One without a value stays as it is written."""
+    return _PLACEHOLDER.sub(lambda found: values.get(found[1], found[0]) if found[1] else found[0][1:-1], text)
+
+
 def literal(text: str) -> str:
     """Escapes a text, so that it is itself again once placeholders are replaced."""
     return _BARE.sub(r"{\1}", text)

@@ -11,7 +11,7 @@ import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, TypedDict, Union
+from typing import TYPE_CHECKING, Any, Literal, TypedDict, Union
 
 from . import _grammar as grammar
 from . import _sweeps
@@ -22,6 +22,7 @@ from ._nodes import NodeOptions, add_nodes
 from ._ship import launcher
 from ._ship.archives import Archives
 from ._ship.project import Project
+from ._ship.task_files import TaskFiles
 from ._when import When, timestamp
 from ._wire import jobs
 
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from ._jobs import Job
 
 Time = Union[str, datetime.timedelta]
-JobRef = Union["Job", int]
+JobRef = Union["Job", int, str]
 JobRefs = Union[JobRef, Sequence[JobRef]]
 
 
@@ -86,7 +87,7 @@ class Needs(TypedDict, total=False):
     max_failures: int
     #: Once the job has cost this much, its tasks are requeued and it is held. An executor has many jobs, each with this limit.
     max_cost: float | str
-    #: Start after these jobs have succeeded, ended, failed.
+    #: Start after these jobs have succeeded, ended, failed. A name selects your newest job of that name.
     after: JobRefs
     after_any: JobRefs
     after_failed: JobRefs
@@ -156,8 +157,9 @@ class ProjectOptions(TypedDict, total=False):
     pixi_env: str
     #: Variables of the tasks, in which placeholders are replaced; or a Python environment, see `Env`.
     env: Env | Mapping[str, str]
-    #: Paths in the task's directory, and what is put there: `s3://bucket/key`, `job:41/PATH`,
-    #: `https://HOST/PATH#sha256=HEX`, or a local file or directory. In a list, each keeps its own name.
+    #: Paths in the task's directory, and what is put there: `s3://bucket/key`, `job:41/PATH`, `rows:41` for that
+    #: job's table of parameters, `https://HOST/PATH#sha256=HEX`, or a local file or directory. With placeholders, as in
+    #: `{file}`, each task gets only its own. In a list, each keeps its own name.
     inputs: Inputs
 
 
@@ -167,9 +169,9 @@ class Options(Needs, ImageOptions, ProjectOptions, NodeOptions, total=False):
     #: Indexes: `0-999%50`, a number of tasks, or a range.
     array: str | int | range
     #: A task for each: strings are `{line}`, mappings and a data frame's rows are `{column}` and `{row.column}`.
-    each: Iterable[str | Mapping[str, Any]]
+    each: Iterable[str | os.PathLike[str] | Mapping[str, Any]]
     #: A task for each combination of the values, `{name}`; the first name varies slowest. A range or a list in
-    #: a string is read as `--sweep` reads it: `001..003`, `0..1:0.1`, `a,b`.
+    #: a string is read as `--sweep` reads it: `001..003`, `0..1:0.1`, `a,b`. With `each`, every row gets them all.
     sweep: Mapping[str, Iterable[Any]]
     #: Pair the values of `sweep` instead of crossing them.
     zip: bool
@@ -182,8 +184,8 @@ class Options(Needs, ImageOptions, ProjectOptions, NodeOptions, total=False):
     #: Exit code by which a task asks for another attempt, e.g. 85; it costs no retry, 1000 times at most.
     requeue_exit: int
     #: A task that you have run before with `reuse` and the same command, inputs and environment gets that run's
-    #: outputs and is not started. Needs `outputs`.
-    reuse: bool
+    #: outputs and is not started. Needs `outputs`. With `"row"`, tasks match by their parameters, whatever their index.
+    reuse: bool | Literal["row"]
     #: A script that travels along; its first line says what runs it, else /bin/sh. The command's words are its
     #: arguments.
     script: str | bytes
@@ -211,18 +213,24 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     project = Project.of(options)
     spec = needs(options, queue, project.variables)
     spec.name = options.get("name") or _default_name(words)
-    if not isinstance(reuse := options.get("reuse", False), bool):
-        raise refuse("reuse", f"{reuse!r} is no bool", "give True or False")
-    spec.reuse = reuse
+    reuse = options.get("reuse", False)
+    if not isinstance(reuse, bool) and reuse != "row":
+        raise refuse("reuse", f"{reuse!r} is not a way to reuse", 'give True, False or "row"')
+    spec.reuse = bool(reuse)
+    spec.reuse_by_row = reuse == "row"
     spec.command.extend(words)
     spec.script = script
     add_image(spec, options)
     add_nodes(spec, options)
-    _tasks(spec, options, store)
-    _outputs(spec, options.get("outputs", {}))
+    task_files = _tasks(spec, options, store, scheduled=scheduled)
+    add_outputs(spec, options.get("outputs", {}))
     _resuming(spec, options)
     add_inputs(spec, options.get("inputs", {}), store, archives)
     _sweeps.warn_of_mistakes(spec, _check_placeholders(spec, scheduled))
+    if spec.reuse_by_row:
+        _sweeps.warn_of_index(spec)
+    if task_files.found:
+        archives.add_task_files(spec, task_files.found, store)
     project.add_to(spec, archives, store, same_python=same_python)
     launcher.wrap(spec, project, archives, store)
     if script and spec.ByteSize() > grammar.MAX_SPEC_BYTES:
@@ -353,7 +361,8 @@ def add_image(spec: jobs.JobSpec, options: Mapping[str, Any]) -> None:
         spec.shm_mib = grammar.mib("shm_size", options["shm_size"])
 
 
-def _outputs(spec: jobs.JobSpec, outputs: Sequence[str] | Mapping[str, str | Output]) -> None:
+def add_outputs(spec: jobs.JobSpec, outputs: Sequence[str] | Mapping[str, str | Output]) -> None:
+    """Sets what the option `outputs` says."""
     if not isinstance(outputs, Mapping):
         globs = [os.fspath(one) for one in ([outputs] if isinstance(outputs, str | os.PathLike) else outputs)]
         if wrong := next((glob for glob in globs if "://" in glob), None):
@@ -403,27 +412,43 @@ def _after(spec: jobs.JobSpec, options: Needs) -> None:
 
 def job_id(ref: JobRef) -> int:
     """The number of a job."""
+    assert not isinstance(ref, str), "`_names.with_numbers` has replaced the names"
     number = ref if isinstance(ref, int) else ref.id
     if number < 1:
         raise refuse("after", f"{number} is not a job number")
     return number
 
 
-def _tasks(spec: jobs.JobSpec, options: Options, store: Store) -> None:
-    given = [name for name in ("array", "each", "sweep") if name in options]
-    if len(given) > 1:
-        raise refuse(given[0], f"`{given[0]}` and `{given[1]}` exclude one another", "give one of the two")
-    sources = [source for _, source in check_inputs(options.get("inputs", {}))]
+def _tasks(spec: jobs.JobSpec, options: Options, store: Store, *, scheduled: bool) -> TaskFiles:
+    """Sets the array and its rows. Returns the local files that the inputs name for single tasks."""
+    with_rows = [name for name in ("each", "sweep") if name in options]
+    if "array" in options and with_rows:
+        raise refuse("array", f"`array` and `{with_rows[0]}` exclude one another", "give one of the two")
     if "array" in options:
         ranges, limit = grammar.array("array", options["array"])
         if limit and spec.max_running not in (0, limit):
             raise refuse("array", f"`%{limit}` and `max_running={spec.max_running}` differ", "give one of the two")
         spec.max_running = limit or spec.max_running
         spec.array.ranges.extend(ranges)
-    elif "each" in options:
-        add_rows(spec, _sweeps.checked(_without_mark(_sweeps.rows(options["each"])), sources), store)
-    elif "sweep" in options:
-        add_rows(spec, _sweeps.checked(sweep_rows(options["sweep"], options.get("zip", False)), sources), store)
+
+    sources = [source for _, source in check_inputs(options.get("inputs", {}))]
+    task_files = TaskFiles(sources, scheduled=scheduled)
+    if not with_rows:
+        task_files.add_indexes(spec)
+        return task_files
+
+    rows = task_files.of_rows(_sweeps.checked(_rows_of(options), sources))
+    add_rows(spec, _sweeps.distinct(rows) if spec.reuse_by_row else rows, store)
+    return task_files
+
+
+def _rows_of(options: Options) -> Iterable[Any]:
+    if "sweep" not in options:
+        return _without_mark(_sweeps.rows(options.get("each", ())))
+    swept = sweep_rows(options["sweep"], options.get("zip", False))
+    if "each" not in options:
+        return swept
+    return _sweeps.crossed(_without_mark(_sweeps.rows(options["each"])), list(swept))
 
 
 def _without_mark(rows: Iterable[Any]) -> Iterable[Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import math
 import os
@@ -11,6 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from decimal import Decimal, localcontext
 from typing import Any
 
+from . import _rows
 from ._grammar import MAX_ARRAY_TASKS, placeholders, refuse
 from ._wire import jobs
 
@@ -21,6 +23,9 @@ OF_SLOT = ("slot", "slot.date")
 _NUMBER = r"-?[0-9]{1,15}(?:\.[0-9]{1,9})?(?:[eE][-+]?0*(?:1[01][0-9]|12[0-7]|[0-9]{1,2}))?"
 #: From a warning here to the caller of `Client.submit`.
 _CALLER = 4
+#: The most rows that are compared with one another.
+_MAX_COMPARED_ROWS = 1 << 20
+_INDEX_VARIABLE = "MILLGRID_TASK_INDEX"
 
 
 def values(name: str, given: Iterable[Any]) -> list[Any]:
@@ -96,19 +101,43 @@ def rows(each: Any) -> Iterable[Any]:
     return each  # type: ignore[no-any-return]
 
 
+def crossed(table: Iterable[Any], sweep: Collection[Mapping[str, Any]]) -> Iterator[dict[str, Any]]:
+    """Each row of a table with each row of a sweep. A swept name takes the place of a column with that name."""
+    swept = set(next(iter(sweep), ()))
+    # The replaced values of the first row, by its other values.
+    first_replaced: dict[str, str] = {}
+
+    for row in table:
+        columns = _rows.columns(row)
+        own = {name: value for name, value in columns.items() if name not in swept}
+        replaced = {name: value for name, value in columns.items() if name in swept}
+        if replaced and not first_replaced:
+            message = f"the sweep over `{next(iter(replaced))}` replaces the column of that name"
+            warnings.warn(f"{message}; rows that differ only there run once", stacklevel=2)
+
+        # Rows that were equal before are deliberate repetitions, and stay.
+        if not replaced or first_replaced.setdefault(repr(own), repr(replaced)) == repr(replaced):
+            yield from ({**own, **values} for values in sweep)
+
+
 def checked(found: Iterable[Any], sources: Collection[str]) -> Iterator[Any]:
-    """The rows, with NaN, which JSON lacks, as `None`.
+    """The rows, with paths as strings, and NaN, which JSON lacks, as `None`.
 
     Raises:
         InvalidArgument: An empty value leaves one of these inputs' sources empty, or cuts it down to a prefix.
     """
     varying = [source for source in sources if set(placeholders(source)) - set(BUILT_IN)]
     for number, row in enumerate(found):
-        if isinstance(row, Mapping):
-            row = {name: None if isinstance(one, float) and math.isnan(one) else one for name, one in row.items()}
+        row = {name: _plain(one) for name, one in row.items()} if isinstance(row, Mapping) else _plain(row)
         for source in varying:
             _check_source(source, row if isinstance(row, Mapping) else {"line": row}, number)
         yield row
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    return None if isinstance(value, float) and math.isnan(value) else value
 
 
 def _check_source(source: str, row: Mapping[str, Any], number: int) -> None:
@@ -120,6 +149,37 @@ def _check_source(source: str, row: Mapping[str, Any], number: int) -> None:
     if empty and (not left or (left.endswith("/") and not source.endswith("/"))):
         hint = "fill in the value, or submit such rows as a job of their own, without this input"
         raise refuse("inputs", f"row {number}: `{{{empty[-1]}}}` is empty, so `{source}` names no file", hint)
+
+
+def distinct(found: Iterable[Any]) -> Iterator[Any]:
+    """The rows, with a warning about two that `reuse="row"` can't tell apart."""
+    first_index: dict[int, int] = {}
+    remaining = iter(found)
+    for index, row in enumerate(itertools.islice(remaining, _MAX_COMPARED_ROWS)):
+        yield row
+        first = first_index.setdefault(hash(frozenset(map(repr, _rows.columns(row).items()))), index)
+        if first != index:
+            message = f'tasks {first} and {index} have the same row, so `reuse="row"` may give them one result'
+            hint = "for repetitions, add a name such as `sweep={'repeat': range(3)}`"
+            warnings.warn(f"{message}; {hint}", stacklevel=2)
+            break
+    yield from remaining
+
+
+def warn_of_index(spec: jobs.JobSpec) -> None:
+    """Warns if `reuse="row"` is given to a job whose tasks depend on their index."""
+    texts = [*spec.command, *spec.env.values(), *(output.glob for output in spec.outputs)]
+    texts += [text for one in spec.inputs for text in (one.source, one.path)]
+
+    if not spec.array.HasField("rows"):
+        message = 'the job has no rows, so `reuse="row"` matches its tasks by their indexes'
+    elif any({"index", "task.id"} & set(placeholders(text)) for text in texts):
+        message = 'the job uses `{index}`, so `reuse="row"` runs a row again if its index has moved'
+    elif any(_INDEX_VARIABLE in text for text in (*texts, spec.script.decode(errors="replace"))):
+        message = f'the job reads {_INDEX_VARIABLE}, but `reuse="row"` takes results from other indexes'
+    else:
+        return
+    warnings.warn(message, stacklevel=_CALLER)
 
 
 def warn_of_mistakes(spec: jobs.JobSpec, used: Collection[str]) -> None:

@@ -36,6 +36,7 @@ from ._files import Inputs, add_file
 from ._grammar import literal, refuse
 from ._jobs import TAIL_LINES, Job
 from ._ship.project import Project
+from ._names import with_numbers
 from ._spec import Needs, Options, build
 from ._views import JobInfo
 from ._wire import jobs
@@ -319,7 +320,8 @@ class MillgridCluster(SpecCluster):
         """The part of a job that all workers share, so that they run the same code."""
         client = self._grid_client
         command, queue = [literal(self._python)], client.settings.queue
-        return build(command, self._needs, queue, client._blobs.store, client._archives, same_python=True)
+        options = with_numbers(client._grid, self._needs)
+        return build(command, options, queue, client._blobs.store, client._archives, same_python=True)
 
     def _submit(self, name: str, scheduler: str) -> Job:
         try:

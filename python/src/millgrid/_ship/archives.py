@@ -6,16 +6,18 @@ import contextlib
 import hashlib
 import itertools
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
 from .._errors import MillgridError
+from .._files import Store
 from .._grammar import refuse
 from .._grid import Grid
 from .._notice import logger
-from .._wire import UPLOAD_ARCHIVE, jobs
-from . import listing, tar, upload
+from .._wire import TASK_INPUTS_RULES, UPLOAD_ARCHIVE, jobs
+from . import listing, packs, tar, upload
+from .commit import Commit
 from .listing import Entry
 
 #: The limits of `proto/src/limits.rs`: bytes and entries of one archive, and archives of one job.
@@ -59,22 +61,40 @@ class Archives:
                 self._note(f"`{directory}` has {_size(size)}; its largest files are {_largest(entries)}; {hint}")
             self._add(spec, ".", jobs.ARCHIVE_FORMAT_TAR, partial(tar.of_entries, entries), entries, f"`{directory}`")
 
+        if commit := Commit.of(directory.resolve(), entries):
+            spec.archives[-1].git_commit = commit.hash
+            spec.archives[-1].git_dirty = commit.is_dirty
+
     def add_input(self, spec: jobs.JobSpec, path: str, source: Path) -> None:
         """Puts a local directory, with everything in it, or a regular file at a path in the task's directory.
 
         Raises:
             InvalidArgument: It can't be read, or exceeds a limit.
         """
-        hint = "copy it to S3, and stage it from there"
         with _reading("inputs", source):
-            if source.is_dir():
-                entries = _within_limits(listing.everything(source.resolve()), "inputs", source, hint)
-                kind, pieces = jobs.ARCHIVE_FORMAT_TAR, partial(tar.of_entries, entries)
-            else:
-                entries = _within_limits([Entry.of(source.resolve(), "", source.stat())], "inputs", source, hint)
-                kind = jobs.ARCHIVE_FORMAT_EXECUTABLE if entries[0].mode & stat.S_IXUSR else jobs.ARCHIVE_FORMAT_FILE
-                pieces = partial(tar.content, entries[0])
-            self._add(spec, path, kind, pieces, entries, f"`{source}`")
+            entries = _entries_of_input(source)
+            content = _content(entries)
+            self._add(spec, path, content.format, content.pieces, entries, f"`{source}`")
+
+    def add_task_files(self, spec: jobs.JobSpec, files: Mapping[str, Path], store: Store) -> None:
+        """Uploads local files and directories, by the sources that name them, of which each task gets only its own.
+
+        Raises:
+            InvalidArgument: One can't be read, or they exceed a limit.
+        """
+        self._grid.require_rules("task_files", TASK_INPUTS_RULES)
+        label = "the tasks' local files"
+
+        with _reading("inputs", f"{next(iter(files))}, ..."):
+            contents = {name: _content(_entries_of_input(path)) for name, path in files.items()}
+            filled, places = packs.divide(contents, MAX_BYTES)
+            if len(filled) > MAX_ARCHIVES:
+                raise refuse("inputs", f"{label} don't fit into {MAX_ARCHIVES} archives", "copy them to S3")
+
+            for pack in filled:
+                self._store(pack.pieces, pack.digest(), pack.size, label)
+                spec.task_files.packs.add(hash=pack.digest(), size=pack.size)
+        spec.task_files.index.CopyFrom(packs.write_index(places, store))
 
     def add_bytes(self, spec: jobs.JobSpec, path: str, content: bytes) -> None:
         """Puts a file with this content in the task's directory."""
@@ -86,7 +106,7 @@ class Archives:
 
     def renew(self, spec: jobs.JobSpec) -> None:
         """Lets a spec that was made earlier be submitted again, as far as the grid still has its archives."""
-        for archive in spec.archives:
+        for archive in (*spec.archives, *spec.task_files.packs):
             self._grid.call(UPLOAD_ARCHIVE, jobs.UploadArchiveRequest(hash=archive.hash, size=archive.size))
 
     def _add(
@@ -104,11 +124,14 @@ class Archives:
         # An older grid would deny the upload as an unknown call, which says nothing about the way out.
         self._grid.check_rules(jobs.SubmitJobRequest(spec=jobs.JobSpec(archives=[jobs.Archive()])))
         digest, size = upload.measure(source) if entries is None else self._measure(source, entries)
+        self._store(source, digest, size, label)
+        spec.archives.add(hash=digest, size=size, path=path, format=kind)
+
+    def _store(self, source: upload.Source, digest: bytes, size: int, label: str) -> None:
         if self._dry_run:
             self._grid.call(UPLOAD_ARCHIVE, jobs.UploadArchiveRequest(hash=digest, size=size, dry_run=True))
         else:
             upload.store(self._grid, source, digest, size, label)
-        spec.archives.add(hash=digest, size=size, path=path, format=kind)
 
     def _measure(self, source: upload.Source, entries: list[Entry]) -> tuple[bytes, int]:
         key = hashlib.sha256(ascii(entries).encode()).digest()
@@ -125,8 +148,24 @@ class Archives:
             logger.warning("millgrid: %s", text)
 
 
+def _entries_of_input(source: Path) -> list[Entry]:
+    """All entries below a directory, or one without a name for a regular file."""
+    resolved = source.resolve()
+    found = listing.everything(resolved) if source.is_dir() else [Entry.of(resolved, "", source.stat())]
+    return _within_limits(found, "inputs", source, "copy it to S3, and stage it from there")
+
+
+def _content(entries: list[Entry]) -> packs.Content:
+    size = sum(entry.size for entry in entries)
+    if not entries or entries[0].name:
+        return packs.Content(jobs.ARCHIVE_FORMAT_TAR, partial(tar.of_entries, entries), size)
+
+    kind = jobs.ARCHIVE_FORMAT_EXECUTABLE if entries[0].mode & stat.S_IXUSR else jobs.ARCHIVE_FORMAT_FILE
+    return packs.Content(kind, partial(tar.content, entries[0]), size)
+
+
 @contextlib.contextmanager
-def _reading(field: str, path: Path) -> Iterator[None]:
+def _reading(field: str, path: Path | str) -> Iterator[None]:
     try:
         yield
     except MillgridError:
