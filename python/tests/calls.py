@@ -99,3 +99,20 @@ def evaluate(code: str, expression: str) -> Any:
     names: dict[str, Any] = {}
     exec(code, names)
     return eval(expression, names)
+
+
+def keep(name: str, size: int = 1) -> str:
+    """Writes a file into `results/`, unless the name is `none` or `bad`. Returns the name `size` times."""
+    if name == "bad":
+        raise ValueError(name)
+    if name != "none":
+        os.mkdir("results")
+        with open(f"results/{name}", "w") as file:
+            file.write(name)
+    return name * size
+
+
+def exit_at(n: int, last: int) -> int:
+    if n == last:
+        os._exit(3)
+    return n

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import os
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from .._errors import MillgridError
+from .._fetch.fetch import fetch
+from .._fetch.listing import JobFiles, Selection, one_task
 from .._logs import LogLine
 from .._watch import Subscription
+from .._wire import GET_JOB, jobs
 from . import output, results
 
 if TYPE_CHECKING:
@@ -47,6 +53,42 @@ class GridFuture(Future[T]):
         task = self._call.task if self._call is not None else None
         return task.job.job_id if task is not None else None
 
+    @property
+    def task_index(self) -> int | None:
+        """The index of the call's task in that job; none while it has not been sent."""
+        task = self._call.task if self._call is not None else None
+        return task.index if task is not None else None
+
+    def fetch(
+        self,
+        to: str | os.PathLike[str],
+        *,
+        failed: bool = False,
+        revision: int | None = None,
+        replace: bool = False,
+        timeout: float | None = None,
+    ) -> list[Path]:
+        """Waits for the call, and downloads its `outputs` straight into a directory; see `Job.fetch`.
+
+        Args:
+            timeout: Seconds to wait for the call's end; none: for ever.
+        Returns:
+            The paths of the downloaded files. A call that failed has none, unless `failed` asks for those that it left.
+        Raises:
+            CancelledError, TimeoutError: As in `result`.
+        """
+        error = self.exception(timeout)
+        call = self._call
+        if call is None or call.executor is None:
+            raise inline_files_error()
+        if call.task is None:
+            raise error or MillgridError("the call was not sent to the grid, so it has no files")
+
+        client, index = call.executor._client, call.task.index
+        job = client._grid.call(GET_JOB, jobs.GetJobRequest(job_id=call.task.job.job_id))
+        selection = Selection(one_task(index), failed=failed, revision=revision, call_index=index)
+        return fetch(JobFiles(client, job, selection), to, replace=replace)
+
     def logs(self, *, follow: bool = False) -> Iterator[LogLine]:
         """What the call has printed to either stream, line by line, with its traceback if it raised.
 
@@ -78,6 +120,8 @@ class Call:
     key: str = ""
     #: Large parts of the arguments that are shared with other calls.
     shared: tuple[str, ...] = ()
+    #: The arguments that people can read, if the call keeps files.
+    parameters: dict[str, object] | None = None
     task: Task | None = None
     executor: GridExecutor | None = None
     #: The number of times that the result was lost with a worker.
@@ -137,6 +181,12 @@ class Line:
         if self.chunk or self.seconds is not None or self.probing_since is None:
             return 0.0
         return self.probing_since + PROBE_SECONDS
+
+
+def inline_files_error() -> MillgridError:
+    """The error of a `fetch` in inline mode."""
+    message = "inline calls write their files into the current directory, so there is nothing to fetch"
+    return MillgridError(message, hint="read them there, or test `outputs` on a temporary grid with `millgrid.dev()`")
 
 
 def set_running(future: GridFuture[Any]) -> None:

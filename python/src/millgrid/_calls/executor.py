@@ -28,12 +28,13 @@ from .. import _watch
 from .._errors import MillgridError, ResultLost
 from .._group import Group
 from .._notice import logger
-from .._spec import add_rows, needs
-from .._wire import RETRY_JOB, SUBMIT_JOB, jobs, request_id
-from . import payload, results
+from .._spec import add_rows
+from .._wire import CALLS_VARIABLE, RETRY_JOB, SUBMIT_JOB, jobs, request_id
+from . import payload, results, sizes
 from .calls import Call, GridFuture, Job, Line, Task, set_running, settle, settle_quietly
 from .chunks import next_tasks
 from .output import TaskStreams
+from .parameters import CALL, Parameters
 from .payload import CallOptions, Pickled, function_name
 from .recall import recall
 from .specs import Specs
@@ -80,6 +81,8 @@ class GridExecutor(Executor):
         self._watch = Group(client._hub, (LABEL, self.id))
         # With these options each task has one call: they are meant for a call, and hold for a task.
         self._single = any(options.get(name) for name in ("time", "retries", "at_most_once", "max_failures"))
+        # The calls of a task share its directory, so those that keep files never share a task.
+        self._keeps_files = bool(options.get("outputs"))
         self._specs = Specs(client, options)
         self._streams = TaskStreams(client._grid) if options.get("stream_output") else None
         _EXECUTORS.add(self)
@@ -126,7 +129,7 @@ class GridExecutor(Executor):
 
         Args:
             timeout: Seconds from now on, after which `next` raises `TimeoutError`.
-            chunksize: Calls in a task; by default as many as take about a second.
+            chunksize: Calls in a task; by default as many as take about a second, and always one with `outputs`.
             buffersize: Calls on their way at once. The iterables are read no further ahead, so that they may be
                 longer than memory, or endless; by default 20,000, where Python's own executors read all at once.
         """
@@ -257,6 +260,8 @@ class GridExecutor(Executor):
         if arguments.size > payload.INLINE_BYTES:
             key, data = payload.upload(self._client, arguments), b""
         call = Call(future, data, key, arguments.shared, executor=self)
+        if self._keeps_files:
+            call.parameters = Parameters(fn).row(args, kwargs)
         future._call = call
         return call
 
@@ -282,7 +287,7 @@ class GridExecutor(Executor):
             self._changed.notify_all()
 
     def _line(self, fn: Callable[..., Any], chunk: int, name: str) -> Line:
-        chunk = 1 if self._single and not chunk else chunk
+        chunk = 1 if self._keeps_files or (self._single and not chunk) else chunk
         key = (id(fn), chunk, name)
         line = self._lines.get(key)
         if line is None:
@@ -337,7 +342,7 @@ class GridExecutor(Executor):
         """The number of calls that the grid can run at once."""
         at, slots = self._slots
         if at < time.monotonic():
-            asked = needs(self._options, "", {}).resources
+            asked = self._specs.resources
             slots = 0
             for worker in self._client._recent_workers():
                 fits = [worker.cpu_milli // max(1, asked.cpu_milli)]
@@ -354,11 +359,7 @@ class GridExecutor(Executor):
         spec = self._specs.make(line.function, alone=alone, name=line.name)
         for name in chunks[0][0].shared:
             spec.inputs.add(source=client._shared.url(name), path=f"inputs/{name}")
-        if chunks[0][0].key:
-            payload.add_large(client, spec)
-            add_rows(spec, ({"key": chunk[0].key} for chunk in chunks), client._blobs.store)
-        else:
-            payload.add_rows_of_calls(client, spec, [[call.arguments for call in chunk] for chunk in chunks])
+        self._add_calls(spec, chunks)
         spec.labels[LABEL] = self.id
         begun = self._watch.begin()
         job = Job(line, [])
@@ -375,6 +376,22 @@ class GridExecutor(Executor):
         job.subscription = self._watch.follow(known.id, lambda change: self._news(job, change), begun)
         if job.open == 0:
             job.subscription.close()
+
+    def _add_calls(self, spec: jobs.JobSpec, chunks: list[list[Call]]) -> None:
+        client = self._client
+        spec.env[CALLS_VARIABLE] = sizes.encode(map(len, chunks))
+        is_large = bool(chunks[0][0].key)
+        if is_large:
+            payload.add_large(client, spec, CALL if self._keeps_files else "key")
+
+        if self._keeps_files:
+            # The parameters tell which directory of a fetch is which call.
+            rows = ({**(call.parameters or {}), CALL: call.key or payload.row([call.arguments])} for (call,) in chunks)
+            payload.add_named_rows(client, spec, rows)
+        elif is_large:
+            add_rows(spec, ({"key": chunk[0].key} for chunk in chunks), client._blobs.store)
+        else:
+            payload.add_rows_of_calls(client, spec, [[call.arguments for call in chunk] for chunk in chunks])
 
     # Calls on their way back
 

@@ -12,7 +12,7 @@ from .._errors import Unpicklable
 from .._flow import FlowCall, FlowJob
 from .._grammar import refuse
 from .._spec import add_rows
-from .._wire import jobs
+from .._wire import REVISION_RULES, jobs
 from . import payload
 from .payload import CallOptions, Pickled, function_name
 from .remote import RemoteFunction
@@ -51,10 +51,17 @@ def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs
     spec.name = f"{flow.name}/{spec.name}"
     where = f"{client._storage.prefix}flows/{flow._request.request_id}/"
     position = len(flow.jobs)
-    spec.outputs[0].prefix = f"{where}{position}/"
+    spec.outputs[-1].prefix = f"{where}{position}/"
+    # The grid knows which attempt's value an input from a job is, and so when a call's result is out of date.
+    reads_from_jobs = bool(used) and client._grid.follows(REVISION_RULES)
     for number in used:
-        spec.inputs.add(source=f"{where}{number}/value", path=f"inputs/{number}")
-    if pickled.size > payload.INLINE_BYTES:
+        if reads_from_jobs:
+            value = flow._request.specs[number].outputs[-1].glob.replace("*", "value")
+            spec.inputs.add(source=f"job:0/{value}", path=f"inputs/{number}", jobs_back=position - number)
+        else:
+            spec.inputs.add(source=f"{where}{number}/value", path=f"inputs/{number}")
+    # A row would make the job an array, whose files have a directory for its one index.
+    if pickled.size > payload.INLINE_BYTES or options.get("outputs"):
         key = payload.upload(client, pickled)
         spec.inputs.add(source=f"{client._storage.prefix}arguments/{key}", path="call.arguments")
     else:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pickle
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from .._errors import MillgridError, RemoteTraceback, Unpicklable
 from . import payload, pickles, results
-from .calls import GridFuture
+from .calls import GridFuture, inline_files_error
 
 T = TypeVar("T")
 
@@ -89,6 +89,10 @@ class InlineCalls:
     def progress(self, **_: Any) -> InlineCalls:
         """There is nothing to show."""
         return self
+
+    def fetch(self, *_: Any, **__: Any) -> NoReturn:
+        """There is nothing to download."""
+        raise inline_files_error()
 
     def __iter__(self) -> Iterator[Any]:
         """The calls' return values; raises what a call raised where it stands."""

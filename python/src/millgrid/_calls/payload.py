@@ -16,14 +16,15 @@ from typing import TYPE_CHECKING, Any
 
 import cloudpickle
 
-from .. import _archive
+from .. import _archive, _names
 from .._env import Env
 from .._errors import Unpicklable
-from .._files import MAX_LOCAL_FILE_BYTES, add_file, add_inputs, check_inputs
+from .._files import MAX_LOCAL_FILE_BYTES, add_file, add_inputs
 from .._grammar import literal, refuse
 from .._ship.project import Project
-from .._spec import ImageOptions, Needs, ProjectOptions, add_image, add_rows, needs
-from .._wire import jobs, request_id
+from .._ship.task_files import TaskFiles
+from .._spec import ImageOptions, Needs, Output, ProjectOptions, add_image, add_outputs, add_rows, needs
+from .._wire import CALLS_VARIABLE, jobs, request_id
 from . import making, pickles, support
 from .fit import refuse_if_nowhere
 from .shared import SHARED_BYTES, Shared
@@ -40,8 +41,6 @@ ROW_BYTES = 92 << 10
 ALONE_BYTES = 4 << 10
 #: A pickled function up to this size lies in the head of its calls.
 SMALL_FUNCTION_BYTES = 16 << 10
-#: The variable that a job of functions has in its environment; for a `map` its value is how many calls each task has.
-MARK = "MILLGRID_CALLS"
 #: The program that tasks run, in this order; `runner.py` says more.
 _PROGRAM = "pickles.py", "failures.py", "ending.py", "runner.py", "traces.py", "returning.py", "server.py"
 #: Finds an interpreter: a path that is there, or a name on the PATH.
@@ -59,8 +58,12 @@ class CallOptions(Needs, ImageOptions, ProjectOptions, total=False):
     #: The interpreter on the worker; by default the client's own where it is there, else the same version on the PATH.
     python: str
     #: Each task in a process of its own. Else those of one client that ask for the same follow one another in a process
-    #: that has nothing left of the last one: no thread, child or open file, no change but in its modules.
+    #: that has nothing left of the last one: no thread, child or open file, no change but in its modules. The default
+    #: with `outputs`.
     fresh: bool
+    #: Patterns for files or directories that each call writes in its working directory, as in `Options`. The grid keeps
+    #: them for `fetch`, and each call is a task of its own.
+    outputs: Sequence[str] | Mapping[str, str | Output]
     #: Print what the calls print while they run, in your terminal or notebook.
     stream_output: bool
 
@@ -155,9 +158,9 @@ def check(client: Client, options: CallOptions) -> jobs.JobSpec:
     project = Project.of(options)
     if project.env is not None and options.get("python"):
         raise refuse("python", "`env` already chooses the Python environment", "give one of the two")
-    check_inputs(options.get("inputs", {}))
-    spec = needs(options, client.settings.queue, project.variables)
+    spec = needs(_names.with_numbers(client._grid, options), client.settings.queue, project.variables)
     add_image(spec, options)
+    add_outputs(spec, options.get("outputs") or ())
     if "image" in options and "entrypoint" not in options:
         # The entrypoint of an image may be a tool that takes no command.
         spec.image.entrypoint = ""
@@ -170,11 +173,12 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
 
     Args:
         alone: Each task has one call, and fails as its function does.
-        value: The result is for other jobs, too. The caller sets the prefix of the job's only output.
+        value: The result is for other jobs, too. The caller sets the prefix of the job's last output.
         code: The pickled function, if it was pickled before.
         name: The function's name, if it only stands for another one.
     """
     store = client._blobs.store
+    options = _names.with_numbers(client._grid, options)
     spec = check(client, options)
     project = Project.of(options)
     environment = project.env or Env(python=options.get("python", ""))
@@ -189,7 +193,7 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
     add_inputs(spec, options.get("inputs", {}), store, client._archives)
     project.add_to(spec, client._archives, store, same_python=True)
     # Among the user's files, the runner's own must not be called `results` or `env`.
-    own = "millgrid_" if project.directory or options.get("inputs") else ""
+    own = "millgrid_" if project.directory or options.get("inputs") or spec.outputs else ""
     codes = {"env": environment.code, "modules": environment.modules_code, "ship": project.zipped_modules()}
     archives = {f"{own}{name}.zip": content for name, content in codes.items()}
     endings = {name: _archive.endings(content) for name, content in archives.items()}
@@ -218,7 +222,7 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
         # A small function needs no file of its own, which would have to be made for every task.
         "function": code if len(code) <= SMALL_FUNCTION_BYTES else None,
     }
-    spec.env[MARK] = "1"
+    spec.env[CALLS_VARIABLE] = "1"
     spec.env["MILLGRID_CALL_FILE"] = _FILE
     wanted = [environment.python] if environment.python else making.interpreters(in_image="image" in options)
     spec.command.extend(["/bin/sh", "-c", literal(making.LAUNCH) if environment.is_made else _LAUNCH, "sh"])
@@ -229,7 +233,8 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
     add_file(spec, _FILE, _source(), store)
     add_file(spec, support.FILE, support.archive(), store)
     spec.fork_server.files.extend([_FILE, support.FILE])
-    if not options.get("fresh"):
+    # A module may keep a path or an open file in the directory of the call that imported it.
+    if not options.get("fresh", bool(spec.outputs)):
         spec.fork_server.group = client._group + _meaning(head, archives, spec)
     spec.answers = True
     add_file(spec, "call.head", pickle.dumps(head, 4), store)
@@ -281,6 +286,14 @@ def add_rows_of_calls(client: Client, spec: jobs.JobSpec, tasks: Sequence[Sequen
         spec.env["MILLGRID_ENTRY"] = rows[0]
         return
     add_rows(spec, rows, client._blobs.store)
+
+
+def add_named_rows(client: Client, spec: jobs.JobSpec, rows: Iterable[Mapping[str, object]]) -> None:
+    """Gives each task a row with its call's parameters, and uploads the local files that its inputs name by them."""
+    task_files = TaskFiles(one.source for one in spec.inputs)
+    add_rows(spec, task_files.of_rows(rows), client._blobs.store)
+    if task_files.found:
+        client._archives.add_task_files(spec, task_files.found, client._blobs.store)
 
 
 def add_large(client: Client, spec: jobs.JobSpec, column: str = "key") -> None:

@@ -6,18 +6,19 @@ import functools
 import itertools
 import sys
 import threading
+import warnings
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overload
 
 import cloudpickle
 
-from .. import _default
+from .. import _default, _sweeps
 from .._errors import Unpicklable
 from .._grammar import refuse
 from .._jobs import Job
-from .._spec import add_rows
-from . import payload
+from .._wire import CALLS_VARIABLE
+from . import payload, sizes
 from . import results as answers
 from .calls import GridFuture
 from .executor import GridExecutor
@@ -61,8 +62,8 @@ class Calls(Job, Generic[T]):
         """
         early: dict[int, list[answers.Outcome]] = {}
         following = 0
-        for task, found in answers.as_they_come(self._client, self):
-            early[task] = found
+        for ended in answers.as_they_come(self._client, self):
+            early[ended.index] = ended.outcomes
             while following in early:
                 for outcome in early.pop(following):
                     yield outcome.get()
@@ -71,30 +72,22 @@ class Calls(Job, Generic[T]):
     def as_completed(
         self, timeout: float | None = None, *, return_exceptions: bool = False
     ) -> Iterator[tuple[int, T]]:
-        """The calls' return values as they end, each with its number, from 0 on in the order of the arguments.
-
-        Args:
-            timeout: Seconds from the first one that is asked for on; none: for ever.
-            return_exceptions: What a call raised takes the place of its value, and ends nothing.
-        Raises:
-            Whatever a call raised, as itself, unless exceptions are returned.
-            WaitTimeout: Time ran out; the job goes on.
-        """
-        chunk = int(self._get().spec.env.get(payload.MARK) or 1)
-        for task, found in answers.as_they_come(self._client, self, timeout):
-            for number, outcome in enumerate(found, task * chunk):
-                if outcome.error is not None and return_exceptions:
-                    yield number, cast(T, outcome.error)
-                else:
-                    yield number, outcome.get()
-
-    def outcomes(self, timeout: float | None = None) -> list[answers.Outcome]:
-        """Each call's return value or exception, in their order; waits for them."""
-        return answers.outcomes(self._client, self, timeout)
+        """The calls' return values as they end, each with its number; see `Job.as_completed`."""
+        return super().as_completed(timeout, return_exceptions=return_exceptions)
 
     def successful(self, timeout: float | None = None) -> list[T]:
         """The return values of the successful calls, in their order; waits for all."""
-        return [outcome.value for outcome in self.outcomes(timeout) if outcome.error is None]
+        return super().successful(timeout)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return (_reattach, (self.id,))
+
+
+def _reattach(job_id: int) -> Calls[Any]:
+    """Unpickles a job of calls, on the grid that this process is set up for."""
+    from .._client import Client
+
+    return Calls(Client(), job_id)
 
 
 class RemoteFunction(Generic[P, T]):
@@ -154,7 +147,7 @@ class RemoteFunction(Generic[P, T]):
             named: Of keyword arguments.
             product: Every combination, the first varying slowest; otherwise one of each, as long as all have some.
             max_running: Tasks that may run at once.
-            chunksize: Calls in one task.
+            chunksize: Calls in one task; always one with `outputs`.
         Raises:
             InvalidArgument: There is no call.
         """
@@ -177,6 +170,9 @@ class RemoteFunction(Generic[P, T]):
     ) -> Calls[T]:
         if chunksize < 1:
             raise refuse("chunksize", f"{chunksize} is below 1")
+        if chunksize > 1 and self.options.get("outputs"):
+            warnings.warn("`chunksize` is ignored: with `outputs`, each call is a task of its own", stacklevel=3)
+            chunksize = 1
         if _default.is_inline():
             return cast("Calls[T]", InlineCalls(self.function, calls))
         client = self._client or _default.client()
@@ -185,9 +181,9 @@ class RemoteFunction(Generic[P, T]):
             options["max_running"] = max_running
         name = function_name(self.function)
         spec = payload.make_spec(client, self.function, options, alone=True)
-        # `Calls.as_completed` numbers the calls of each task by this.
-        spec.env[payload.MARK] = str(chunksize)
         self._add_calls(client, spec, calls, chunksize, name)
+        if options.get("outputs"):
+            _sweeps.warn_of_mistakes(spec, ())
         job = client._submit(spec)
         submitted: Calls[T] = Calls(client, job.id, job._known)
         if options.get("stream_output"):
@@ -227,7 +223,8 @@ class RemoteFunction(Generic[P, T]):
         if large:
             with ThreadPoolExecutor(_UPLOADS, "millgrid-uploads") as uploads:
                 sent = list(uploads.map(lambda task: task[0].key or payload.upload(client, task[0]), tasks))
-        add_rows(spec, ({**row, CALL: call} for row, call in zip(rows, sent)), client._blobs.store)
+        spec.env[CALLS_VARIABLE] = sizes.encode(map(len, tasks))
+        payload.add_named_rows(client, spec, ({**row, CALL: call} for row, call in zip(rows, sent)))
 
     def _executor(self) -> GridExecutor:
         client = self._client or _default.client()

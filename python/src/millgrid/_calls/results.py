@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import tblib
 
-from .. import _logs, _views
+from .. import _logs, _out_of_date, _views
 from .._errors import (
     CallFailed,
     EnvMismatch,
@@ -28,12 +28,13 @@ from .._errors import (
     Unpicklable,
     WaitTimeout,
 )
+from .._fetch.listing import keeps_call_files
 from .._grammar import refuse
 from .._jobs import telling_interrupt
 from .._watch import ENDED_TASK, Change, pages
-from .._wire import jobs
+from .._wire import CALLS_VARIABLE, GET_JOB, jobs
 from . import pickles
-from .payload import MARK
+from .sizes import TaskSizes
 
 if TYPE_CHECKING:
     from .._client import Client
@@ -78,6 +79,16 @@ class Answers:
     refused: Outcome | None = None
     #: Some of the answers died with their worker.
     lost: bool = False
+
+
+@dataclass(frozen=True)
+class EndedTask:
+    """The outcomes of one task's calls, in their order."""
+
+    index: int
+    #: The number of the first of them in the job.
+    first_call: int
+    outcomes: list[Outcome]
 
 
 class NotPlain(Exception):
@@ -137,6 +148,9 @@ def _outcome(
     kind = words[1]
     if kind != b"ok" and load is _load_plain:
         raise NotPlain(kind)
+    # A call that keeps files is the only one of its task.
+    if words[0] == b"0" and kind in (b"ok", b"stored") and _lacks_files(client, task):
+        return Outcome(error=_unpublished(task, name))
     try:
         if kind == b"ok":
             return Outcome(load(a2b_base64(words[2])))
@@ -158,6 +172,20 @@ def _outcome(
     return Outcome(error=_refused(words[2].decode(), words[3].decode() if len(words) > 3 else "", name, task.worker))
 
 
+def _lacks_files(client: Client, task: jobs.Task) -> bool:
+    """Whether a task has ended without the files that its call was to keep."""
+    if task.state not in (jobs.TASK_STATE_FAILED, jobs.TASK_STATE_CANCELLED):
+        return False
+    return keeps_call_files(client._grid.call(GET_JOB, jobs.GetJobRequest(job_id=task.job_id)).spec)
+
+
+def _unpublished(task: jobs.Task, name: str) -> CallFailed:
+    cause = _views.word(jobs.Cause, task.cause) or ""
+    message = f"`{name}` returned, but its outputs were not published (task {task.job_id}.{task.index})"
+    hint = "`fetch(to, failed=True)` gets its files; for an output that may be absent, use `Output(optional=True)`"
+    return CallFailed(f"{message}: {task.detail or cause}", hint=hint, reason=cause.upper())
+
+
 def _stored(client: Client, task: jobs.Task, file: str) -> Any:
     request = jobs.ListOutputsRequest(job_id=task.job_id)
     request.ranges.add(first=task.index, last=task.index, step=1)
@@ -165,9 +193,12 @@ def _stored(client: Client, task: jobs.Task, file: str) -> Any:
 
     page = client._grid.call(LIST_OUTPUTS, request)
     # The version that the task has published, and no other: unpickling runs what is there.
-    versions = {one.path: (one.url, one.etag) for one in page.objects}
-    for stored in page.stored:
-        versions.update({one.path: (one.url, one.etag) for one in client._storage.manifest(stored)})
+    objects = [_views.OutputObject.of(one) for one in page.objects]
+    objects += [one for stored in page.stored for one in client._storage.manifest(stored)]
+    versions = {one.path: (one.url, one.etag) for one in objects if one.attempt == task.attempt}
+    if not versions:
+        message = f"task {task.job_id}.{task.index} was retried while its result was read"
+        raise CallFailed(message, hint="read the job's results again", reason="SUPERSEDED")
     path = f"values/{file}" if file == "value" else f"results/{file}"
     url, etag = versions.get(f"millgrid_{path}") or versions[path]
     if not etag:
@@ -277,10 +308,7 @@ def died(task: jobs.Task, name: str, number: int) -> CallFailed:
 
 def outcomes(client: Client, job: Job, timeout: float | None = None) -> list[Outcome]:
     """The outcomes of all calls of a job of functions, in their order; waits for them."""
-    known = job._get()
-    if MARK not in known.spec.env:
-        hint = "its output is in `logs()` and `outputs()`"
-        raise refuse("job", f"job {job.id} is not a job of function calls", hint)
+    known = _job_of_calls(job)
     read: list[list[Outcome] | None] = []
     for _ in range(LOST_RETRIES + 1):
         job.wait(timeout)
@@ -294,19 +322,41 @@ def outcomes(client: Client, job: Job, timeout: float | None = None) -> list[Out
         for index in lost:
             job._rerun(index)
     gone = Outcome(error=ResultLost(f"a result of `{known.name}` died with its worker", reason="RESULT_LOST"))
-    return [outcome for one in read for outcome in ([gone] if one is None else one)]
+    sizes = TaskSizes(known.spec.env[CALLS_VARIABLE], known.task_count)
+    ended = [_ended_task(index, [gone] if one is None else one, sizes) for index, one in enumerate(read)]
+    _warn_if_out_of_date(client, job, known)
+    return [outcome for task in ended for outcome in task.outcomes]
 
 
-def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iterator[tuple[int, list[Outcome]]]:
-    """The outcomes of each task of a job of functions, with its index, in the order in which they end.
+def _job_of_calls(job: Job) -> jobs.Job:
+    known = job._get()
+    if CALLS_VARIABLE not in known.spec.env:
+        raise refuse("job", f"job {job.id} is not a job of function calls", "its output is in `logs()` and `outputs()`")
+    return known
+
+
+def _ended_task(index: int, found: list[Outcome], sizes: TaskSizes) -> EndedTask:
+    """Calls without an answer share their task's error, so that later calls keep their numbers."""
+    calls = sizes.calls(index)
+    unanswered = found[-1:] * (len(calls) - len(found)) if found and found[-1].error is not None else []
+    return EndedTask(index, calls.start, found + unanswered)
+
+
+def _warn_if_out_of_date(client: Client, job: Job, known: jobs.Job) -> None:
+    if _out_of_date.reads_results(known.spec):
+        _out_of_date.warn(client._grid, job._get())
+
+
+def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iterator[EndedTask]:
+    """The tasks of a job of functions, in the order in which they end.
 
     Raises:
         WaitTimeout: Time ran out; the job goes on.
     """
     deadline = None if timeout is None else time.monotonic() + timeout
-    known = job._get()
-    if MARK not in known.spec.env:
-        raise refuse("job", f"job {job.id} is not a job of function calls", "its output is in `logs()` and `outputs()`")
+    known = _job_of_calls(job)
+    sizes = TaskSizes(known.spec.env[CALLS_VARIABLE], known.task_count)
+    _out_of_date.warn(client._grid, known)
     read: queue.SimpleQueue[tuple[int, list[Outcome] | BaseException]] = queue.SimpleQueue()
     dealt_with: dict[int, int] = {}
     lost: dict[int, int] = {}
@@ -349,7 +399,7 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
                 raise found
             if index not in told:
                 told.add(index)
-                yield index, found
+                yield _ended_task(index, found, sizes)
         job._finish_stream()
     finally:
         subscription.close()
@@ -359,12 +409,20 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
 def _of_task(client: Client, task: jobs.Task, name: str) -> list[Outcome] | None:
     """The outcomes of a task's calls, in their order; none when it succeeded and its answers are lost."""
     found = answers(client, task, name) if task.attempt else Answers()
+    has_returned = any(isinstance(outcome.error, CallFailed | None) for outcome in found.outcomes.values())
+    if has_returned and _ended_without_attempt(task):
+        # These answers are from before a retry, which was cancelled or skipped before it began.
+        found = Answers()
     if found.count is None and found.lost and task.state == jobs.TASK_STATE_SUCCEEDED:
         return None
     answered = [found.refused] if found.refused is not None else list(_in_order(found.outcomes))
     if found.refused is not None:
         return answered
     return answered if found.count is not None else [*answered, Outcome(error=died(task, name, len(answered)))]
+
+
+def _ended_without_attempt(task: jobs.Task) -> bool:
+    return task.state != jobs.TASK_STATE_SUCCEEDED and not task.worker and not task.HasField("start_time")
 
 
 def _in_order(found: dict[int, Outcome]) -> Iterator[Outcome]:
@@ -377,3 +435,15 @@ def _in_order(found: dict[int, Outcome]) -> Iterator[Outcome]:
 def results(client: Client, job: Job, timeout: float | None = None) -> list[Any]:
     """The values; raises what the first call that failed raised."""
     return [outcome.get() for outcome in outcomes(client, job, timeout)]
+
+
+def only_result(client: Client, job: Job, timeout: float | None = None) -> Any:
+    """The value of a job's one call; raises what that raised."""
+    known = _job_of_calls(job)
+    if known.task_count > 1 or known.spec.env[CALLS_VARIABLE] != "1":
+        hint = "use `results()`, or `outcomes()` if some may have failed"
+        raise refuse("job", f"job {job.id} has several calls", hint)
+
+    if job.wait(timeout).state == "skipped":
+        job.raise_for_status()
+    return outcomes(client, job)[0].get()

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from .. import _names
 from .._env import Env
 from .._wire import jobs
 from . import payload
@@ -27,11 +28,12 @@ class Specs:
 
     def __init__(self, client: Client, options: CallOptions) -> None:
         # Wrong options are told at once.
-        payload.check(client, options)
+        self.resources = payload.check(client, options).resources
         self._client = client
         self._options = options
         # Jobs with files that travel along are made anew each time: the files may have changed.
         self._keeps = not any(map(options.get, ("ship", "inputs", "requirements", "conda"))) and not isinstance(options.get("env"), Env)
+        self._keeps = self._keeps and not _names.has_any(options)
         self._kept: dict[tuple[object, ...], tuple[float, jobs.JobSpec]] = {}
 
     def make(self, function: Callable[..., Any], *, alone: bool, name: str) -> jobs.JobSpec:
