@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from millgrid import _rows
 from millgrid._fetch import record
-from millgrid._fetch.directory import Directory, Fetched
+from millgrid._fetch.directory import Directory, Fetched, TaskResult
 from millgrid._fetch.listing import Selection
 from millgrid._wire import jobs
 
@@ -53,3 +53,14 @@ def test_the_parameters_of_an_earlier_fetch_stay_as_they_were_written(tmp_path: 
     record_files(tmp_path, ["a"], row)
     Directory(tmp_path, replaces=False).settle(job(2), Selection(), Fetched(is_finished=True))
     assert f'"parameters": {row},' in (tmp_path / record.NAME).read_text()
+
+
+def test_files_of_a_revision_that_a_restore_has_lost_pass_for_no_other_code(tmp_path: Path) -> None:
+    record_files(tmp_path, ["a"])
+    restored = job(1)
+    restored.revisions[0].project_hash = "01"
+    fetched = Fetched(results={0: TaskResult(attempt=1, revision=0, is_out_of_date=False)}, is_finished=True)
+
+    Directory(tmp_path, replaces=False).settle(restored, Selection(failed=True), fetched)
+
+    assert [(task.revision, task.status) for task in restored.tasks] == [(None, record.SUPERSEDED)]

@@ -120,6 +120,8 @@ def test_a_retry_supersedes_results_and_puts_their_readers_out_of_date(
     assert "reruns 1 task that had succeeded; the earlier files stay available" in caplog.text
     assert f"the results of dependent job {merged.id} are now out of date" in caplog.text
     assert [one.path for one in step.outputs()] == ["n"]
+    step.fetch(out, failed=True)
+    assert recorded(out) == {"0/n": (step.id, "superseded"), "0/extra": (step.id, "superseded")}
     step.fetch(out)
     assert recorded(out) == {"0/n": (step.id, "current"), "0/extra": (step.id, "superseded")}
     assert "that a retry has superseded: 0/" in caplog.text

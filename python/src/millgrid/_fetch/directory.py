@@ -29,6 +29,19 @@ NAMED = 5
 LOCK_TRIES, LOCK_PAUSE_SECONDS = 500, 0.02
 
 
+@dataclass(frozen=True)
+class TaskResult:
+    """The attempt by which a task has succeeded."""
+
+    attempt: int
+    revision: int
+    is_out_of_date: bool
+
+    def is_of(self, task: FetchedAttempt) -> bool:
+        """Whether an entry of a record names this attempt."""
+        return task.attempt == self.attempt and task.revision in (None, self.revision)
+
+
 @dataclass
 class Fetched:
     """What one fetch has found and written so far."""
@@ -36,8 +49,8 @@ class Fetched:
     #: The attempts with the files that were written, by index and attempt.
     attempts: dict[tuple[int, int], FetchedAttempt] = field(default_factory=dict)
     table: FetchedFile | None = None
-    #: The attempt of each task that was listed with a current result.
-    current_attempts: dict[int, int] = field(default_factory=dict)
+    #: By index, the present result, if any, of each task whose files the record had as current.
+    results: dict[int, TaskResult | None] = field(default_factory=dict)
     #: By index, the paths at which an earlier fetch may have put listed files that this one doesn't write.
     unwritten: dict[int, set[str]] = field(default_factory=dict)
     #: The paths of the files that were listed, and no longer exist on S3.
@@ -78,9 +91,9 @@ class Directory:
         """Whether the directory has no record, not even a damaged one."""
         return self._earlier is None and not self._damage
 
-    def has(self, job: FetchedJob) -> bool:
-        """Whether an earlier fetch has written files of this job."""
-        return self._earlier is not None and any(map(job.is_same_job, self._earlier.jobs))
+    def earlier_entry(self, job: FetchedJob) -> FetchedJob | None:
+        """The files of this job that earlier fetches have written, if any."""
+        return next(filter(job.is_same_job, self._earlier.jobs), None) if self._earlier else None
 
     def place(self, name: str) -> str:
         """The path below the directory for an untrusted name. An output that is named like a record gets a prefix.
@@ -123,10 +136,9 @@ class Directory:
                 remarks += self._delete_earlier(current, fetched)
 
             if earlier := next(filter(job.is_same_job, current.jobs), None):
-                job.table = earlier.table
-                job.tasks = earlier.tasks
+                job.take_files_of(earlier)
             others = [other for other in current.jobs if other is not earlier and other.files()]
-            _mark_superseded(job, selection, fetched)
+            _update_statuses(job, selection, fetched)
             remarks += self._warn_of_strays(others, job, selection, has_deleted=deletes)
 
             _add_files(job, fetched)
@@ -269,21 +281,31 @@ def _try_to_lock(descriptor: int) -> None:
             time.sleep(LOCK_PAUSE_SECONDS)
 
 
-def _mark_superseded(job: FetchedJob, selection: Selection, fetched: Fetched) -> None:
-    """Marks the attempts of earlier fetches whose files this one has found to be no results any more."""
-    lists_all_results = fetched.is_finished and not selection.failed and selection.revision is None
-
+def _update_statuses(job: FetchedJob, selection: Selection, fetched: Fetched) -> None:
+    """Brings the attempts of earlier fetches up to date, also those of tasks that this fetch didn't ask for."""
     for task in job.tasks:
-        current_attempt = fetched.current_attempts.get(task.index)
-        if current_attempt is None:
-            is_superseded = lists_all_results and selection.includes(task.index)
-        else:
-            # After a restore, another attempt may get the same number.
-            is_listed = all(file.path in fetched.unwritten.get(task.index, ()) for file in task.files)
-            is_superseded = current_attempt != task.attempt or (fetched.is_finished and not is_listed)
+        if task.status != record.CURRENT:
+            continue
 
-        if is_superseded and task.status == record.CURRENT:
-            task.status = record.SUPERSEDED
+        result = fetched.results.get(task.index)
+        if _is_left_over(task, selection, fetched):
+            task.supersede()
+        elif result is not None and result.is_of(task):
+            task.out_of_date = result.is_out_of_date
+        # A task is absent if another fetch has added it meanwhile, or this one has failed early.
+        elif task.index in fetched.results:
+            task.supersede()
+
+
+def _is_left_over(task: FetchedAttempt, selection: Selection, fetched: Fetched) -> bool:
+    """Whether this fetch would have listed an earlier one's files if they were still their task's result. The attempt's
+    number can't tell, because after a restore another attempt may get it."""
+    lists_result = selection.includes(task.index) and not selection.failed and selection.revision is None
+    lists_attempt = (task.index, task.attempt) in fetched.attempts
+
+    # The files that were listed and written are no longer in the earlier entry.
+    was_listed = all(file.path in fetched.unwritten.get(task.index, ()) for file in task.files)
+    return fetched.is_finished and (lists_result or lists_attempt) and not was_listed
 
 
 def _other_calls(job: FetchedJob, selection: Selection) -> list[FetchedAttempt]:
@@ -303,10 +325,11 @@ def _is_stray(task: FetchedAttempt, selection: Selection) -> bool:
 
 def _add_files(job: FetchedJob, fetched: Fetched) -> None:
     """Adds the files that were written to a job's entry, in an order that doesn't depend on how they were fetched."""
-    merged: dict[tuple[int, int, int], FetchedAttempt] = {}
+    merged: dict[tuple[int, ...], FetchedAttempt] = {}
     for task in [*fetched.attempts.values(), *job.tasks]:
+        revision = -1 if task.revision is None else task.revision
         # Of equal attempts, this fetch's comes first and stays.
-        first = merged.setdefault((task.index, task.attempt, record.STATUSES.index(task.status)), task)
+        first = merged.setdefault((task.index, task.attempt, record.STATUSES.index(task.status), revision), task)
         by_path = {file.path: file for file in [*task.files, *first.files]}
         first.files = [by_path[path] for path in sorted(by_path)]
 

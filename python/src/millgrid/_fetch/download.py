@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from .. import _rows, _watch
+from .._grid import Grid
 from .._notice import logger
 from .._text import one_line
 from .._views import OutOfDate
 from .._wire import CALLS_VARIABLE, jobs, results
 from . import record
-from .directory import Directory, Fetched
+from .directory import Directory, Fetched, TaskResult
 from .listing import JobFiles
-from .record import FetchedAttempt, FetchedFile
+from .record import FetchedAttempt, FetchedFile, FetchedJob
 from .transfer import Obstacle, Transfers
 
 PARALLEL_DOWNLOADS = 8
@@ -33,6 +34,27 @@ class _Page:
     tasks: dict[int, jobs.Task] = field(default_factory=dict)
     #: The places of the files that were written or are missing.
     settled: set[str] = field(default_factory=set)
+
+
+def present_results(grid: Grid, earlier: FetchedJob, out_of_date: OutOfDate | None) -> dict[int, TaskResult | None]:
+    """The present results of the tasks whose files an earlier fetch has recorded as current."""
+    indexes = {task.index for task in earlier.tasks if task.status == record.CURRENT}
+
+    found: dict[int, TaskResult | None] = {}
+    for task in _tasks(grid, earlier.job_id, indexes, with_details=False):
+        is_out_of_date = out_of_date is not None and out_of_date.includes(task.index)
+        has_succeeded = task.state == jobs.TASK_STATE_SUCCEEDED
+        found[task.index] = TaskResult(task.attempt, task.revision, is_out_of_date) if has_succeeded else None
+    return found
+
+
+def _tasks(grid: Grid, job_id: int, indexes: set[int], *, with_details: bool) -> Iterator[jobs.Task]:
+    """The tasks with these indexes. The details are their rows and attempts."""
+    ascending = sorted(indexes)
+    for start in range(0, len(ascending), NAMED_TASKS):
+        ranges = _watch.ranges_of(ascending[start : start + NAMED_TASKS])
+        request = jobs.ListTasksRequest(job_id=job_id, ranges=ranges, rows=with_details, attempts=with_details)
+        yield from _watch.pages(grid, request)
 
 
 class Downloader:
@@ -84,13 +106,9 @@ class Downloader:
 
     def _tasks_of(self, files: Sequence[results.ResultFile]) -> dict[int, jobs.Task]:
         """The tasks of some files, with their rows and attempts."""
-        indexes = sorted({file.index for file in files})
-        tasks: dict[int, jobs.Task] = {}
-        for start in range(0, len(indexes), NAMED_TASKS):
-            ranges = _watch.ranges_of(indexes[start : start + NAMED_TASKS])
-            request = jobs.ListTasksRequest(job_id=self._job.id, ranges=ranges, rows=True, attempts=True)
-            tasks.update((task.index, task) for task in _watch.pages(self._files.client._grid, request))
-        return tasks
+        indexes = {file.index for file in files}
+        tasks = _tasks(self._files.client._grid, self._job.id, indexes, with_details=True)
+        return {task.index: task for task in tasks}
 
     def _download(self, page: _Page, pool: ThreadPoolExecutor) -> set[Obstacle]:
         """Downloads the files of a page that aren't settled yet. Returns the reasons to list it again."""
@@ -169,12 +187,11 @@ class Downloader:
         return record.SUPERSEDED if file.superseded else record.CURRENT
 
     def _note_listed(self, page: _Page) -> None:
-        for file in page.files:
-            if self._status_of(file) != record.CURRENT:
-                continue
-            self._fetched.current_attempts[file.index] = file.attempt
+        """The fetch of a call and that of its job put the same file at different paths."""
+        if CALLS_VARIABLE not in self._job.spec.env:
+            return
 
-            # The fetch of a call and that of its job put the same file at different paths.
-            if CALLS_VARIABLE in self._job.spec.env:
+        for file in page.files:
+            if self._status_of(file) == record.CURRENT:
                 paths = (file.path, f"{file.index}/{file.path}")
                 self._fetched.unwritten.setdefault(file.index, set()).update(paths)

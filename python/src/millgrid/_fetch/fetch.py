@@ -14,7 +14,7 @@ from .._text import counted, one_line
 from .._wire import GET_MEMBER, cluster
 from . import notes, table
 from .directory import Directory, Fetched
-from .download import Downloader
+from .download import Downloader, present_results
 from .listing import JobFiles
 from .record import FetchedJob
 
@@ -29,7 +29,7 @@ def fetch(files: JobFiles, to: str | os.PathLike[str], *, replace: bool) -> list
     entry = FetchedJob.of(files.job, _cluster_id(files.client._grid))
     fetched = Fetched()
     try:
-        _download(files, directory, fetched, is_repeat=directory.has(entry))
+        _download(files, directory, fetched, directory.earlier_entry(entry))
         places = fetched.places()
     finally:
         _warn(directory.settle(entry, files.selection, fetched))
@@ -39,19 +39,22 @@ def fetch(files: JobFiles, to: str | os.PathLike[str], *, replace: bool) -> list
     return [directory.path / place for place in places]
 
 
-def _download(files: JobFiles, directory: Directory, fetched: Fetched, *, is_repeat: bool) -> None:
-    """Downloads the files and the table of rows. With `is_repeat`, the directory has files of this job already."""
+def _download(files: JobFiles, directory: Directory, fetched: Fetched, earlier: FetchedJob | None) -> None:
+    """Downloads the files and the table of rows. `earlier` has the job's files that the directory holds already."""
     grid, job, selection = files.client._grid, files.job, files.selection
-    out_of_date = None if selection.failed else _out_of_date.of(grid, job, selection.call_index)
+    out_of_date = _out_of_date.of(grid, job, selection.call_index)
+    if earlier is not None:
+        of_whole_job = out_of_date if selection.call_index is None else _out_of_date.of(grid, job)
+        fetched.results = present_results(grid, earlier, of_whole_job)
     Downloader(files, directory, out_of_date, fetched).run()
 
     # The table of an earlier fetch may show tasks as succeeded that have failed since.
     has_table = job.spec.array.HasField("rows") and selection.call_index is None
-    if has_table and (fetched.attempts or is_repeat):
+    if has_table and (fetched.attempts or earlier is not None):
         fetched.table = table.write(grid, job.id, directory.path)
 
     _warn(notes.of(files, fetched))
-    if out_of_date is not None:
+    if out_of_date is not None and not selection.failed:
         _warn([f"job {job.id}: {out_of_date}"])
 
 

@@ -96,6 +96,12 @@ class FetchedAttempt:
             files=[FetchedFile.parse(file) for file in found["files"]],
         )
 
+    def supersede(self) -> None:
+        """Marks the files as no result any more, if they were one."""
+        if self.status == CURRENT:
+            self.status = SUPERSEDED
+            self.out_of_date = False
+
 
 @dataclass
 class Code:
@@ -128,6 +134,10 @@ class Code:
             git_dirty=_optional(_flag, found.get("git_dirty")),
             image=_optional(_text, found.get("image")),
         )
+
+    def is_same(self, other: Code) -> bool:
+        """Whether two entries are of one revision. The commit isn't compared: an older coordinator doesn't name it."""
+        return self.number == other.number and self.project_hash == other.project_hash and self.image == other.image
 
 
 @dataclass
@@ -175,6 +185,21 @@ class FetchedJob:
     def is_same_job(self, other: FetchedJob) -> bool:
         """Whether two entries are of one job. Another grid may have the same number, and a restore changes `grid`."""
         return self.job_id == other.job_id and self.create_time == other.create_time
+
+    def take_files_of(self, earlier: FetchedJob) -> None:
+        """Takes over the files of an earlier entry of this job.
+
+        A restore of the grid may have lost a revision, and a retry may have given its number to other code. Files of
+        such a revision mustn't pass for that code's.
+        """
+        lost_numbers = {code.number for code in earlier.revisions if not any(map(code.is_same, self.revisions))}
+
+        self.table = earlier.table
+        self.tasks = earlier.tasks
+        for task in self.tasks:
+            if task.revision in lost_numbers:
+                task.revision = None
+                task.supersede()
 
     def files(self) -> list[FetchedFile]:
         """All files of the job."""
