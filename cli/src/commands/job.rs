@@ -26,6 +26,7 @@ use crate::{
     },
     view::{
         self, Column, Row,
+        out_of_date::OutOfDate,
         output::{self, Format},
     },
 };
@@ -307,6 +308,12 @@ async fn outputs(jobs: Jobs, grid: &client::Grid, context: &Context) -> Result<u
                 break;
             }
             request.page_token = page.next_page_token;
+        }
+
+        let job = context::job(grid, job_id).await?;
+        if let Some(found) = results::out_of_date(&job, grid).await {
+            let words = OutOfDate::from(found).words();
+            context.note(&format!("warning: job {job_id}: {words}"));
         }
     }
     if rows.is_empty() && matches!(context.output.format(), Format::Table | Format::Wide) {
