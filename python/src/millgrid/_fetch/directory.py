@@ -139,7 +139,9 @@ class Directory:
                 job.take_files_of(earlier)
             others = [other for other in current.jobs if other is not earlier and other.files()]
             _update_statuses(job, selection, fetched)
-            remarks += self._warn_of_strays(others, job, selection, has_deleted=deletes)
+            # After a refusal, there is nothing that other files could be mistaken for.
+            if fetched.is_finished or fetched.attempts:
+                remarks += self._warn_of_strays(others, job, selection, has_deleted=deletes)
 
             _add_files(job, fetched)
             remaining = [*others, job] if job.files() else others
@@ -269,7 +271,7 @@ class Directory:
         if warnings and has_deleted:
             warnings.append("these files were kept because they have changed since their fetch, or can't be deleted")
         elif warnings and not self.replaces:
-            warnings.append("`fetch(to, replace=True)` deletes what earlier fetches wrote, unless you have changed it")
+            warnings.append("add `replace=True` to delete what earlier fetches wrote, unless you have changed it")
         return warnings
 
 

@@ -76,6 +76,11 @@ fn a_bad_retry_destroys_no_result_and_none_passes_for_its_own() {
     let before = shell("millgrid fetch last --revision 0 --to before; cat before/*/f before/*/own");
     assert_eq!(before.ok().stdout, "good 0\ngood 1\ngood 2\n".repeat(2));
     shell("millgrid fetch last --revision 2 --to none").exits(3);
+
+    // The hint must not delete the files that were just fetched.
+    shell("millgrid fetch last.1 --revision 0 --to out")
+        .ok()
+        .complains(&["another revision", "--revision 0 --to DIR --replace"]);
 }
 
 #[test]
@@ -152,7 +157,12 @@ fn a_merge_is_out_of_date_when_its_input_is_replaced_even_in_the_history() {
     });
 
     let hint = "millgrid retry 2 --dependents=all";
-    for verb in ["show 3", "explain 3", "fetch 3 --to merged"] {
+    for verb in [
+        "show 3",
+        "explain 3",
+        "job outputs 3",
+        "fetch 3 --to merged",
+    ] {
         let said = grid.shell(&format!("millgrid {verb} 2>&1")).ok().stdout;
         assert!(said.contains("out of date"), "{said}");
         assert!(said.contains(hint), "{said}");

@@ -152,7 +152,10 @@ impl<'a> Directory<'a> {
         }
         record.jobs.retain(|other| other.files().next().is_some());
         update_statuses(&mut job, request, fetched);
-        remarks.extend(self.warn_of_strays(&record, &job, request, deletes));
+        // After a refusal, there is nothing that other files could be mistaken for.
+        if fetched.is_finished || !fetched.attempts.is_empty() {
+            remarks.extend(self.warn_of_strays(&record, &job, request, deletes));
+        }
 
         add_files(&mut job, fetched);
         if job.files().next().is_some() {
@@ -307,8 +310,9 @@ impl<'a> Directory<'a> {
             warnings.push("these files were kept because they have changed since their fetch, or can't be deleted".to_owned());
         } else if !warnings.is_empty() && !self.replaces {
             warnings.push(format!(
-                "`millgrid fetch {} --to DIR --replace` deletes what earlier fetches wrote, unless you have changed it",
-                job.job_id
+                "`millgrid fetch {}{} --to DIR --replace` deletes what earlier fetches wrote, unless you have changed it",
+                job.job_id,
+                option_of(request)
             ));
         }
         warnings
@@ -395,6 +399,15 @@ fn add_files(job: &mut FetchedJob, fetched: &Fetched) {
     job.tasks = tasks;
     if fetched.table.is_some() {
         job.table.clone_from(&fetched.table);
+    }
+}
+
+/// The option that selects a request's files. Without it, `--replace` would delete those very files.
+fn option_of(request: &ListResultsRequest) -> String {
+    match request.revision {
+        Some(revision) => format!(" --revision {revision}"),
+        None if request.failed => " --failed".to_owned(),
+        None => String::new(),
     }
 }
 
