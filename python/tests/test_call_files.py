@@ -31,7 +31,7 @@ def test_each_call_of_a_map_has_its_own_files_and_outcome(client: millgrid.DevCl
 def test_futures_and_calls_of_a_flow_fetch_only_their_own_files(
     client: millgrid.DevClient, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with client.executor(outputs=["results/"]) as executor:
+    with client.executor(outputs=["**"]) as executor:
         futures = {name: executor.submit(keep, name) for name in "abc"}
     for name, future in futures.items():
         assert names(future.fetch(tmp_path), tmp_path) == [f"results/{name}"]

@@ -129,7 +129,7 @@ class Downloader:
             place = self._place(file)
             # A file with several destinations is read where that needs no credentials.
             is_better = place not in wanted or bool(file.download_url)
-            if is_better and place not in page.settled and not self._files.is_return_value(file):
+            if is_better and place not in page.settled and not self._files.is_runner_file(file):
                 wanted[place] = file
         return wanted
 

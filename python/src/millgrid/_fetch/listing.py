@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -17,8 +18,8 @@ if TYPE_CHECKING:
 
 #: The most files that an error names.
 NAMED_FILES = 10
-#: The directories from which a call that keeps files publishes its return value.
-_VALUE_DIRECTORIES = ("millgrid_results/", "millgrid_values/")
+#: In a call that keeps files: the directories of its return value, and the runner's inputs, which `*` matches too.
+_RUNNER_FILE = re.compile(r"millgrid_((results|values)/.*|[a-z]+\.(py|zip))|call\.(head|function|arguments|lock)")
 
 
 @dataclass(frozen=True)
@@ -65,13 +66,13 @@ class JobFiles:
         self.client = client
         self.job = job
         self.selection = selection
-        self._hides_values = keeps_call_files(job.spec)
+        self._hides_runner_files = keeps_call_files(job.spec)
 
     def __iter__(self) -> Iterator[results.ResultFile]:
         token = ""
         while True:
             page = self.page(token)
-            yield from (file for file in page.files if not self.is_return_value(file))
+            yield from (file for file in page.files if not self.is_runner_file(file))
             if not (token := page.next_page_token):
                 return
 
@@ -92,9 +93,9 @@ class JobFiles:
         )
         return grid.call(LIST_RESULTS, request)
 
-    def is_return_value(self, file: results.ResultFile) -> bool:
-        """Whether this is the pickled value of a call, among the files that the function itself wrote."""
-        return self._hides_values and file.path.startswith(_VALUE_DIRECTORIES)
+    def is_runner_file(self, file: results.ResultFile) -> bool:
+        """Whether this is a call's pickled value or another file of its runner, rather than the function's."""
+        return self._hides_runner_files and _RUNNER_FILE.fullmatch(file.path) is not None
 
     def _page_of_outputs(self, token: str) -> results.ListResultsResponse:
         """A page without URLs, which grids of every release can list."""
