@@ -41,8 +41,8 @@ mod submission;
 mod view;
 
 pub use apply::{
-    HighestIds, Interrupted, SET_ASIDE_REASON, SLOT_AHEAD_MS, WorkKind, check_schedule_name, name_of,
-    request_of,
+    HighestIds, Interrupted, SET_ASIDE_REASON, SLOT_AHEAD_MS, WorkKind, check_schedule_name,
+    name_of, request_of,
 };
 pub use explain::{AbsentWorker, Pool};
 pub use job::Tombstone;
@@ -69,6 +69,6 @@ pub use state::rejection::{Code, Rejection};
 pub use submission::requests::Note;
 pub use submission::schedules::ScheduleOutcome;
 pub use view::{
-    Backlog, Grouping, Inherited, Instruction, JobFilter, JobSubmissionView, JobVersion, LogLocation, Page,
-    ResultChange, SessionView, TaskOutputs, TimelineQuery, Totals,
+    Backlog, Grouping, Inherited, Instruction, JobFilter, JobSubmissionView, JobVersion,
+    LogLocation, Page, ResultChange, SessionView, TaskOutputs, TimelineQuery, Totals,
 };

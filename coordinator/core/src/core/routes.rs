@@ -18,8 +18,8 @@ use crate::{
     history::{self, History},
     jobs::{
         admission::Intake, archives, definitions, inputs::Inputs, insights, inspect, logs::Logs,
-        operations, out_of_date, progress::Progress, queries, rate_limit::SubmitRateLimiter, requests, results,
-        revisions, spending, streams::Streams,
+        operations, out_of_date, progress::Progress, queries, rate_limit::SubmitRateLimiter,
+        requests, results, revisions, spending, streams::Streams,
     },
     messages::CallId,
     pools::Pools,
