@@ -31,7 +31,9 @@ def count(account, action):
 def test_three_commands_run_a_job_through_the_tunnel_and_leave_nothing(account, laptop):
     # The default pools would double the time. `test_small_grid.py` has them.
     laptop.set_variables('pools = { cpu = { instance_types = ["m7i.xlarge"], max_size = 1, spot = true } }')
-    laptop.terminal.run(f"mkdir -p ~/.aws; printf '[default]\\nregion = {REGION}\\n' > ~/.aws/config")
+    profiles = account.home / "aws-config"
+    profiles.write_text(f"[default]\nregion = {REGION}\n")
+    laptop.terminal.variables["AWS_CONFIG_FILE"] = str(profiles)
     printed = laptop.terminal.follow("millgrid run -- echo hello", answer="y\ny")
     assert "has run its test job" in printed and printed.splitlines()[-1] == "hello", printed
     assert "c3" in laptop.terminal.follow("aws status")
