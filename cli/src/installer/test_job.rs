@@ -106,17 +106,20 @@ impl TestJob {
         }
     }
 
-    /// The problem with its way out, if the job didn't succeed.
-    pub fn failure(&self, grid: &str) -> Option<Failure> {
+    /// The problem with its way out, if the job didn't succeed. `retry` is the command that runs the job again.
+    pub fn failure(&self, retry: &str) -> Option<Failure> {
         let problem = self.problem.as_ref()?;
         let usual = "`millgrid pool show POOL` lists recent launches, and `aws ec2 get-console-output --latest \
                      --instance-id ID` shows how an EC2 instance boots";
         let advice = Restriction::find(problem).map_or(usual, |restriction| restriction.advice);
         let failure = Failure::local(format!("the test job didn't succeed: {problem}"));
-        Some(failure.hint(format!(
-            "{advice}; `millgrid aws up {grid} --test` tries again"
-        )))
+        Some(failure.hint(format!("{advice}; `{retry}` tries again")))
     }
+}
+
+/// The command that runs a grid's test job again.
+pub fn retry_command(grid: &str) -> String {
+    format!("millgrid aws up {grid} --test")
 }
 
 async fn wait(

@@ -87,11 +87,11 @@ pub async fn failure<T>(subject: &Subject, job_id: u64) -> Verdict<T> {
 
     let printed = format!("{} {}", logs.stdout(), logs.last_errors());
     match printed.trim() {
-        "" => fail(format!("job {job_id}: {explanation}")),
+        "" => fail(explanation),
         printed => {
             let lines: Vec<&str> = printed.lines().take(3).collect();
             let log = lines.join("; ");
-            fail(format!("job {job_id}: {explanation}; its log has: {log}"))
+            fail(format!("{explanation}; its log has: {log}"))
         }
     }
 }

@@ -103,8 +103,14 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     if up.wants_test(phase, &grid.facts).await {
         test_job = Some(Box::pin(up.test(&mut grid, phase)).await?);
     }
+    // A temporary grid will be gone, and `up` would create one that stays.
+    let retry = if args.is_temporary {
+        "millgrid aws check --new".to_owned()
+    } else {
+        test_job::retry_command(&args.name)
+    };
     // Without `--test`, the exit code is only about the coordinators.
-    let test_failure = test_job.as_ref().and_then(|job| job.failure(&args.name));
+    let test_failure = test_job.as_ref().and_then(|job| job.failure(&retry));
     if let Some(failure) = test_failure.filter(|_| args.test) {
         return Err(failure);
     }

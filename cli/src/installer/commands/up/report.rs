@@ -15,7 +15,7 @@ use crate::{
         settings::Size,
         state::{GridRecord, StateDirectory},
         terraform::{Outputs, StateFile},
-        test_job::TestJob,
+        test_job::{self, TestJob},
     },
 };
 
@@ -81,7 +81,8 @@ impl UpReport {
     /// The report for people.
     pub fn lines(&self) -> Vec<String> {
         let name = &self.name;
-        let test = self.test_job.as_ref().map(|job| job.failure(name));
+        let retry = test_job::retry_command(name);
+        let test = self.test_job.as_ref().map(|job| job.failure(&retry));
         let condition = match test {
             None => "is ready",
             Some(None) => "has run its test job",
