@@ -59,7 +59,9 @@ export function useTasks(request: Plain<MessageInitShape<typeof ListTasksRequest
   return useLoad(`page ${keyOf(method, request)}`, load, options);
 }
 
-export type ListedFile = Omit<Plain<ResultFile>, "downloadUrl"> & { downloadUrl?: string };
+export type ListedFile = Omit<Plain<ResultFile>, "downloadUrl" | "copyUrl" | "copyDownloadUrl"> & {
+  downloadUrl?: string;
+};
 
 /** A URL for a download is valid for ten minutes, so the list is read again well before that. */
 export function useResults(request: Plain<MessageInitShape<typeof ListResultsRequestSchema>> | undefined, every = 60) {

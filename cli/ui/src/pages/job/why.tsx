@@ -1,6 +1,7 @@
 // The answer of `millgrid explain`.
 
-import { type Explanation, type Job, JobService, WaitReason } from "@proto/jobs_pb";
+import { type Explanation, type Job, JobService } from "@proto/jobs_pb";
+import { WaitReason } from "@proto/reasons_pb";
 import { capitalized, count, counted, milliseconds, words } from "../../format";
 import { useQuery } from "../../grid/query";
 import { When } from "../../parts/badges";
