@@ -23,6 +23,7 @@ pub(crate) mod rows;
 pub(crate) mod sources;
 pub(crate) mod spending;
 pub(crate) mod staging;
+pub(crate) mod stamps;
 pub(crate) mod steps;
 pub(crate) mod streams;
 pub(crate) mod submission;

@@ -19,7 +19,7 @@ use crate::{
     },
     calls::CallOrigin,
     core::context::Context,
-    jobs::{requests::stamp, submission::duration_ms},
+    jobs::{stamps::stamp, submission::duration_ms},
     raft::proposals::Waiter,
     refusal::{self, Code, invalid},
 };

@@ -231,7 +231,7 @@ calls! {
     ListProgress(asked)   Clients LeaderRead Permission::AnyRole => progress.list(context.state(), sessions, &origin, &asked);
     CancelJob(asked)      Owners Write Permission::stop(asked.job_id) => requests::cancel(context, &origin, asked);
     RetryJob(asked)       Editors Write Permission::change(asked.job_id) =>
-        revisions::retry(context, specs, Intake { consistency, rate_limiter }, &origin, asked);
+        revisions::retry(context, specs, Intake::new(consistency, rate_limiter), &origin, asked);
     RequeueJob(asked)     Editors Write Permission::change(asked.job_id) => requests::requeue(context, &origin, asked);
     HoldJob(asked)        Owners Write Permission::stop(asked.job_id) => requests::set_hold(&origin, asked.request_id, asked.job_id, true);
     ReleaseJob(asked)     Editors Write Permission::change(asked.job_id) =>

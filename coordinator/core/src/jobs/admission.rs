@@ -18,11 +18,21 @@ use crate::{
 
 /// The leader's limits on the work that it takes in.
 pub(crate) struct Intake<'a> {
-    pub consistency: &'a ConsistencyChecker,
-    pub rate_limiter: &'a mut SubmitRateLimiter,
+    consistency: &'a ConsistencyChecker,
+    rate_limiter: &'a mut SubmitRateLimiter,
 }
 
-impl Intake<'_> {
+impl<'a> Intake<'a> {
+    pub(crate) fn new(
+        consistency: &'a ConsistencyChecker,
+        rate_limiter: &'a mut SubmitRateLimiter,
+    ) -> Self {
+        Self {
+            consistency,
+            rate_limiter,
+        }
+    }
+
     /// Refuses work while the replicas differ or the disk is almost full, and new work beyond its owner's rate of submits.
     pub(crate) fn admit(
         &mut self,

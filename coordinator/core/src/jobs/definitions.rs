@@ -13,7 +13,7 @@ use crate::{
     auth::authorization::{Permission, Rights},
     calls::CallOrigin,
     core::context::Context,
-    jobs::requests::stamp,
+    jobs::stamps::stamp,
     raft::{consistency::ConsistencyChecker, proposals::Waiter},
 };
 

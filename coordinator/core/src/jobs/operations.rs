@@ -12,7 +12,7 @@ use proto::{
 use crate::{
     auth::access::subject_of,
     calls::CallOrigin,
-    jobs::{requests::stamp, submission::duration_ms},
+    jobs::{stamps::stamp, submission::duration_ms},
 };
 
 /// Reads rows of `function(Request { fields }) => Command { fields };`, for requests that the rules alone check.

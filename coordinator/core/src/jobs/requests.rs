@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use proto::{
     internal::{
-        Caller, CancelTasks, Dependency, JobSubmission, JobSubmissions, PutBlob, Refusal,
-        RemoveJob, Request, RequeueTasks, SetHold, SubmitJobs, command::Command, dependency::On,
+        CancelTasks, Dependency, JobSubmission, JobSubmissions, PutBlob, Refusal, RemoveJob,
+        RequeueTasks, SetHold, SubmitJobs, command::Command, dependency::On,
     },
     ranges::{Effort, Unselected},
     v1::{self, IndexRange},
@@ -17,7 +17,12 @@ use crate::{
     calls::CallOrigin,
     core::context::Context,
     jobs::{
-        admission::Intake, archives, rate_limit::SubmitRateLimiter, sources, steps, submission,
+        admission::Intake,
+        archives,
+        rate_limit::SubmitRateLimiter,
+        sources,
+        stamps::{stamp, stamp_as},
+        steps, submission,
     },
     limits,
     raft::{consistency::ConsistencyChecker, proposals::Waiter},
@@ -61,10 +66,7 @@ pub(crate) fn submit(
     // A repeat of an accepted submit adds no work, so it is answered even while new work is refused.
     if !is_repeat {
         let queues = submit.jobs.iter().map(|job| &*job.queue).collect();
-        let mut intake = Intake {
-            consistency,
-            rate_limiter,
-        };
+        let mut intake = Intake::new(consistency, rate_limiter);
         intake.admit(context, WorkKind::Submit, owner, queues)?;
     }
 
@@ -420,25 +422,4 @@ pub(crate) fn select(
             )
         }
     })
-}
-
-/// The caller, request id and payload hash by which a repeat is recognized. The id is taken out of the request.
-pub(crate) fn stamp<M: Wire>(
-    origin: &CallOrigin,
-    asked: &mut M,
-    id: fn(&mut M) -> &mut String,
-) -> Option<Request> {
-    let id = std::mem::take(id(asked));
-    Some(stamp_as(origin, id, asked))
-}
-
-fn stamp_as(origin: &CallOrigin, id: String, content: &impl Wire) -> Request {
-    let hash = blake3::hash(&content.encode_to_vec());
-    let Caller { name, address, .. } = &origin.caller;
-    Request {
-        owner: name.clone(),
-        id,
-        payload_hash: Bytes::copy_from_slice(hash.as_bytes()),
-        from: address.clone(),
-    }
 }

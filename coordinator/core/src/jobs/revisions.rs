@@ -20,11 +20,7 @@ use crate::{
     },
     calls::CallOrigin,
     core::context::Context,
-    jobs::{
-        admission::Intake,
-        requests::{selected, stamp},
-        staging, submission,
-    },
+    jobs::{admission::Intake, requests::selected, staging, stamps::stamp, submission},
     refusal::{self, Code, refusal},
     workers::specs::Specs,
 };

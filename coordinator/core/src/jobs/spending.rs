@@ -11,7 +11,7 @@ use proto::{
 use scheduler::State;
 
 use crate::{
-    auth::authorization::Rights, calls::CallOrigin, core::context::Context, jobs::requests::stamp,
+    auth::authorization::Rights, calls::CallOrigin, core::context::Context, jobs::stamps::stamp,
     limits, raft::proposals::Waiter,
 };
 

@@ -33,7 +33,7 @@ use crate::{
         admission::Intake,
         delay::{time_ms, timestamp},
         rate_limit::SubmitRateLimiter,
-        requests,
+        stamps,
         submission::duration_ms,
     },
     limits,
@@ -118,14 +118,14 @@ fn owner_or_caller(owner: String, origin: &CallOrigin) -> String {
     }
 }
 
-/// Like [`requests::stamp`]. Several requests have the same fields, so the method is part of the content.
+/// Like [`stamps::stamp`]. Several requests have the same fields, so the method is part of the content.
 fn stamp<M: Wire>(
     method: &str,
     origin: &CallOrigin,
     asked: &mut M,
     id: fn(&mut M) -> &mut String,
 ) -> Option<Request> {
-    let request = requests::stamp(origin, asked, id)?;
+    let request = stamps::stamp(origin, asked, id)?;
     let hash = blake3::hash(&[method.as_bytes(), &request.payload_hash].concat());
     Some(Request {
         payload_hash: Bytes::copy_from_slice(hash.as_bytes()),
@@ -289,10 +289,7 @@ impl<'s> Handlers<'s> {
                 .iter()
                 .flat_map(|definition| &definition.queues)
                 .map(String::as_str);
-            let mut intake = Intake {
-                consistency: marks,
-                rate_limiter: paces,
-            };
+            let mut intake = Intake::new(marks, paces);
             let owner = &origin.caller.name;
             intake.admit(context, WorkKind::Submit, owner, queues.collect())?;
         }
