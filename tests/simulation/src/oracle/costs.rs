@@ -284,9 +284,13 @@ fn price_set_by(command: &Command) -> Option<(String, f64)> {
     Some((set.name.clone(), price.micros_an_hour as f64 / 3_600.0))
 }
 
+/// A task's share of a worker, in whole millionths. For the smallest tasks, the rounding exceeds [`RELATIVE_ERROR`].
 fn share_of(task: Resources, worker: Capacity) -> f64 {
-    (task.cpu_milli as f64 / worker.cpu_milli as f64)
-        .max(task.memory_mib as f64 / worker.memory_mib as f64)
+    let millionths = |part: u64, whole: u64| (part * 1_000_000).checked_div(whole).unwrap_or(0);
+    let of_cpus = millionths(task.cpu_milli, worker.cpu_milli);
+    let of_memory = millionths(task.memory_mib, worker.memory_mib);
+
+    of_cpus.max(of_memory) as f64 / 1e6
 }
 
 fn reported_run_ms(commands: &[&Command], key: Key) -> Option<u64> {

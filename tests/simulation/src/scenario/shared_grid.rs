@@ -18,7 +18,12 @@ use proto::{
 };
 use scheduler::JobFilter;
 
-use self::{audit::Audit, budgets::Budgets, drivers::Drivers, retries::Retries};
+use self::{
+    audit::Audit,
+    budgets::Budgets,
+    drivers::{DRIVER, Drivers},
+    retries::Retries,
+};
 use super::{ENDLESS_SECONDS, SECOND_US, array, create_queue, task};
 use crate::{
     client::prost_duration,
@@ -37,8 +42,10 @@ const PAID: &str = "paid";
 /// The jobs of the mixed work. More follow, up to the maximum, until everything has happened that a seed must show.
 const MIN_JOBS: u64 = 40;
 const MAX_JOBS: u64 = 200;
-/// More unfinished jobs than this would be refused for lack of memory.
-const MAX_OPEN_JOBS: usize = 22;
+/// More unfinished jobs with ballast than this would be refused for lack of memory.
+const MAX_OPEN_JOBS: usize = 19;
+/// The same beside the room that the endless streams reserve.
+const MAX_OPEN_JOBS_BESIDE_STREAMS: usize = 13;
 /// The queue with a limit on its running tasks.
 const LIMITED: &str = "limited";
 
@@ -70,13 +77,12 @@ pub(super) fn play(world: &mut World) -> Result<(), Stopped> {
     })
 }
 
-/// The things that have yet to happen in a seed. An invariant holds trivially if nothing exercises it.
+/// The things that have yet to happen in the mixed work. An invariant holds trivially if nothing exercises it.
 fn unexercised(world: &World) -> Vec<&'static str> {
     let figures = &world.figures;
     let faults = |kind| figures.faults.get(kind).copied().unwrap_or(0);
 
     let counts = [
-        ("a machine makes way", figures.displaced),
         ("a launch is throttled", faults("launch throttled")),
         ("a multi-node job starts", figures.gangs),
         ("a driver's child ends", figures.nested),
@@ -217,14 +223,7 @@ impl Grid<'_> {
                 return self.cancel(service);
             }
 
-            let has_memory = |world: &World| {
-                open_jobs(world)
-                    .iter()
-                    .filter(|job| job.name.starts_with("job"))
-                    .count()
-                    < MAX_OPEN_JOBS
-            };
-            self.pass_until("jobs have ended", has_memory)?;
+            self.wait_for_memory(MAX_OPEN_JOBS)?;
 
             let spec = work::job(number, &mut self.world.random);
             self.world.submit(spec)?;
@@ -247,6 +246,8 @@ impl Grid<'_> {
     /// R5: small tasks that never run out starve no job of their tier, whatever its fair share. Nor do they by keeping the
     /// small machines of a shared limit.
     fn endless_stream(&mut self) -> Result<(), Stopped> {
+        self.wait_for_memory(MAX_OPEN_JOBS_BESIDE_STREAMS)?;
+
         let mut streams = Vec::new();
         for queue in ["default", LIMITED] {
             let spec = task(&format!("stream {queue}"), queue, 500, 0);
@@ -273,6 +274,11 @@ impl Grid<'_> {
             self.drain(|job| job.id == id)?;
         }
 
+        let has_made_way = self.world.figures.displaced > 0;
+        let is_exercised = has_made_way || self.world.oracle.assumed.is_some();
+        self.world
+            .expect(is_exercised, "no machine has made way".to_owned())?;
+
         streams.into_iter().try_for_each(|job| self.cancel(job))?;
         let request_id = "no more".to_owned();
         let name = "minutes".to_owned();
@@ -287,6 +293,16 @@ impl Grid<'_> {
             self.pass(1)?;
         }
         self.drain(|_| true)
+    }
+
+    /// Waits until fewer than `max_jobs` unfinished jobs have ballast. A refused submit would hold up the operator, who
+    /// may have to lift a budget first.
+    fn wait_for_memory(&mut self, max_jobs: usize) -> Result<(), Stopped> {
+        let has_ballast = |job: &&Job| job.name.starts_with("job") || job.name.starts_with(DRIVER);
+
+        self.pass_until("jobs have ended", |world| {
+            open_jobs(world).iter().filter(has_ballast).count() < max_jobs
+        })
     }
 
     fn pass_until(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), Stopped> {

@@ -112,7 +112,7 @@ impl World {
             if !is_temporary || self.now_us > end_us {
                 return self.expect(
                     false,
-                    format!("{request:?} is refused: {}", refusal.message),
+                    format!("refused with \"{}\": {request:?}", refusal.message),
                 );
             }
             self.pass(1_000_000)?;

@@ -16,6 +16,8 @@ use crate::{
 
 pub(super) const SMALL_CPU_MILLI: u64 = 2_000;
 pub(super) const LIMIT_CPU_MILLI: u64 = SHARED_CPUS as u64 * 1_000;
+/// Longer than the wait of a machine that makes way, which would otherwise always be stopped for being idle.
+const IDLE_MS: u64 = 8_000;
 
 /// Creates the pools. `local` only gives the fixed workers a price.
 pub(super) fn create(world: &mut World) -> Result<(), Stopped> {
@@ -43,7 +45,7 @@ pub(super) fn create(world: &mut World) -> Result<(), Stopped> {
                 max_cpus: Some(SHARED_CPUS),
             }),
             boot: time,
-            idle: time,
+            idle: Some(prost_duration(IDLE_MS)),
             backlog: time,
             ..PoolSettings::default()
         };
