@@ -474,7 +474,17 @@ impl World {
                 self.after(0, Event::RestartAgent { worker });
             }
         }
-        self.after(5_000_000, Event::CheckLeader);
+        self.at(self.healed_us() + 5_000_000, Event::CheckLeader);
+    }
+
+    /// The time at which the last fault of the coordinators is over. The ticks and messages that a pause has put off stay
+    /// queued for its end, and a delayed message holds up the later ones on its link.
+    fn healed_us(&self) -> u64 {
+        let mut latest_first = self.queue.iter().rev();
+        let last = latest_first
+            .find(|(_, event)| matches!(event, Event::Peer { .. } | Event::MemberTick { .. }));
+
+        last.map_or(self.now_us, |((at_us, _), _)| self.now_us.max(*at_us))
     }
 
     fn over(&self) -> bool {
