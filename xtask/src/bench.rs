@@ -31,7 +31,8 @@ const PEERS: [(&str, &str); 7] = [
 pub struct Options {
     /// One figure's name, or a group; the default group if left out. `peers`: beside GNU parallel, Slurm, etcd, Ray and
     /// Dask. `scaling`: a million jobs beside a tenth. `pools`: beside AWS's target tracking. `python`: function calls
-    /// in detail. `staging`: beside s5cmd. `dashboard`: its pages on a large grid
+    /// in detail. `staging`: beside s5cmd. `sweep`: how busy a staged sweep keeps its slots. `dashboard`: its pages on a
+    /// large grid
     name: Option<String>,
     /// `json` for one document
     #[arg(short, long, value_parser = ["table", "json"], default_value = "table")]

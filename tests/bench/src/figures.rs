@@ -14,11 +14,13 @@ pub mod peers;
 pub mod pool_decision;
 mod pool_start;
 mod reads;
+mod run_command;
 mod scaling;
 mod sessions;
 mod spawn;
 mod staging;
 mod submits;
+mod sweep;
 mod waiting;
 
 use std::{
@@ -72,7 +74,7 @@ impl Measurement {
 }
 
 /// Measurements that run only on request, since they are long or need other programs, by the start of their figures' names.
-pub const ON_REQUEST: [(&str, &[Measurement]); 5] = [
+pub const ON_REQUEST: [(&str, &[Measurement]); 6] = [
     (
         "capped",
         &[Measurement {
@@ -81,6 +83,7 @@ pub const ON_REQUEST: [(&str, &[Measurement]); 5] = [
         }],
     ),
     ("peers", &peers::MEASUREMENTS),
+    ("sweep", &sweep::MEASUREMENTS),
     (
         "scaling",
         &[Measurement {
@@ -105,7 +108,7 @@ pub const ON_REQUEST: [(&str, &[Measurement]); 5] = [
 ];
 
 /// The measurements that run by default.
-pub const MEASUREMENTS: [Measurement; 17] = [
+pub const MEASUREMENTS: [Measurement; 18] = [
     Measurement {
         bars: &[spawn::RATIO, spawn::SANDBOXED],
         measure: spawn::measure,
@@ -157,6 +160,10 @@ pub const MEASUREMENTS: [Measurement; 17] = [
     Measurement {
         bars: &command_line::BARS,
         measure: command_line::measure,
+    },
+    Measurement {
+        bars: &[run_command::RATIO],
+        measure: run_command::measure,
     },
     Measurement {
         bars: &[pool_start::START],

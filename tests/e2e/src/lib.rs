@@ -34,7 +34,7 @@ pub use http::{Reply, serve, serve_bytes};
 pub use machine::Machine;
 pub use manual::{follow_pages, repository};
 pub use network::Network;
-pub use outage::{Outage, S3Relay};
+pub use outage::{Distance, Outage, S3Relay};
 pub use output::{Finished, Running};
 pub use processes::processes_of;
 pub use programs::{Environment, bare, bare_millgrid, use_programs};

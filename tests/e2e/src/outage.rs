@@ -1,9 +1,13 @@
-//! A relay in front of a grid's S3 endpoint that simulates outages.
+//! A relay in front of a grid's S3 endpoint that simulates outages and distance.
 
 use std::{
     io::{ErrorKind, Read, Write},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
-    sync::{Arc, Mutex, Weak},
+    num::NonZeroU64,
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
     time::Duration,
 };
@@ -27,6 +31,23 @@ pub enum Outage {
     Unavailable,
 }
 
+/// The delay and the bandwidth of the way to S3. The default adds nothing.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Distance {
+    /// The time by which each response begins later.
+    pub round_trip: Duration,
+    /// The most bytes of responses that each connection carries in a second.
+    pub bytes_per_second: Option<NonZeroU64>,
+}
+
+impl Distance {
+    fn transfer_time(self, bytes: usize) -> Duration {
+        self.bytes_per_second.map_or(Duration::ZERO, |rate| {
+            Duration::from_secs_f64(bytes as f64 / rate.get() as f64)
+        })
+    }
+}
+
 /// The relay; it stops listening when it is dropped.
 pub struct S3Relay {
     address: SocketAddr,
@@ -36,6 +57,7 @@ pub struct S3Relay {
 struct State {
     listener: Option<TcpListener>,
     outage: Option<Outage>,
+    distance: Distance,
 }
 
 impl S3Relay {
@@ -47,6 +69,7 @@ impl S3Relay {
         let state = Arc::new(Mutex::new(State {
             listener: Some(listener),
             outage: None,
+            distance: Distance::default(),
         }));
         let shared = Arc::downgrade(&state);
         thread::spawn(move || {
@@ -68,8 +91,10 @@ impl S3Relay {
                 let to_client = client.try_clone().unwrap();
                 let up = shared.clone();
                 let down = shared.clone();
-                thread::spawn(move || carry(client, server, &up, true));
-                thread::spawn(move || carry(answers, to_client, &down, false));
+                let asked = Arc::new(AtomicBool::new(false));
+                let answered = Arc::clone(&asked);
+                thread::spawn(move || carry(client, server, &up, &asked, true));
+                thread::spawn(move || carry(answers, to_client, &down, &answered, false));
             }
         });
         Self { address, state }
@@ -78,6 +103,11 @@ impl S3Relay {
     /// The endpoint's URL.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
+    }
+
+    /// Slows down all further responses.
+    pub fn set_distance(&self, distance: Distance) {
+        self.state.lock().unwrap().distance = distance;
     }
 
     /// Begins an outage, or ends it with `None`.
@@ -96,11 +126,12 @@ fn listen(address: SocketAddr) -> TcpListener {
     listener
 }
 
-/// Copies one direction of a connection.
+/// Copies one direction of a connection. Both directions share `awaits_response`.
 fn carry(
     mut from: TcpStream,
     mut to: TcpStream,
     state: &Weak<Mutex<State>>,
+    awaits_response: &AtomicBool,
     carries_requests: bool,
 ) {
     let _ = to.set_nodelay(true);
@@ -112,6 +143,17 @@ fn carry(
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
             _ => break,
         };
+
+        if carries_requests {
+            awaits_response.store(true, Ordering::SeqCst);
+        } else if let Some(state) = state.upgrade() {
+            let distance = state.lock().unwrap().distance;
+            if awaits_response.swap(false, Ordering::SeqCst) {
+                thread::sleep(distance.round_trip);
+            }
+            thread::sleep(distance.transfer_time(length));
+        }
+
         let outage = state
             .upgrade()
             .and_then(|state| state.lock().unwrap().outage);
