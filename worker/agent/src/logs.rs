@@ -3,3 +3,4 @@
 #[cfg_attr(not(feature = "aws"), path = "logs/cloudwatch/absent.rs")]
 pub(crate) mod cloudwatch;
 pub(crate) mod spools;
+mod wakeups;

@@ -14,10 +14,11 @@ use log_format::times::{self, Mark};
 use proto::v1::{LogData, LogStream, ReadLog, WorkerMessage, worker_message};
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep},
+    time::{Instant, sleep_until},
 };
 use worker_core::Key;
 
+use super::wakeups::Wakeups;
 use crate::{
     attempt::cleanup::{STDERR, STDOUT},
     files,
@@ -25,8 +26,6 @@ use crate::{
 
 /// The longest wait of a `follow` request; it is then answered even without data.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
-/// The polling interval of a file while a request follows it.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Most bytes of one answer.
 const MAX_BYTES: u32 = 256 << 10;
 
@@ -35,6 +34,7 @@ const MAX_BYTES: u32 = 256 << 10;
 pub struct Spools {
     tasks: Arc<PathBuf>,
     known: Arc<Mutex<HashMap<Key, SpoolState>>>,
+    wakeups: Arc<Wakeups>,
 }
 
 /// The state of an attempt's spools. Spools without a state are deleted, or never were on this worker.
@@ -58,6 +58,7 @@ impl Spools {
         Self {
             tasks: Arc::new(tasks),
             known: Arc::default(),
+            wakeups: Arc::default(),
         }
     }
 
@@ -74,6 +75,8 @@ impl Spools {
     /// Marks the spools as complete; returns the lengths of standard output and standard error.
     pub fn close(&self, key: Key) -> (u64, u64) {
         self.lock().insert(key, SpoolState::Whole);
+        self.wakeups.wake(key);
+
         let directory = self.directory(key);
         let length = |name| files::length(&directory.join(name)).unwrap_or(0);
         (length(STDOUT), length(STDERR))
@@ -82,6 +85,7 @@ impl Spools {
     /// The spools are about to be deleted.
     pub fn forget(&self, key: Key) {
         self.lock().remove(&key);
+        self.wakeups.wake(key);
     }
 
     /// Answers a log request, at once or when data arrives, unless the stream closes first. `expected`: the attempt is
@@ -118,6 +122,9 @@ impl Spools {
         };
         let earliest = self.earliest(key, request).await;
         loop {
+            let may_wait = request.follow && Instant::now() < until && !answers.is_closed();
+            let wakeup = may_wait.then(|| self.wakeups.subscribe(key, &self.directory(key)));
+
             let found = match self.look(key, request, earliest) {
                 Ok(SpoolLookup::Gone) if expected => Ok(SpoolLookup::Nothing),
                 found => {
@@ -138,17 +145,19 @@ impl Spools {
                     return data;
                 }
                 Ok(SpoolLookup::Gone) => return gone,
-                Ok(SpoolLookup::Nothing)
-                    if request.follow && Instant::now() < until && !answers.is_closed() =>
-                {
-                    sleep(POLL_INTERVAL).await;
-                }
                 Ok(SpoolLookup::Nothing) => {
-                    return LogData {
-                        request: request.request,
-                        offset: request.offset.max(0) as u64,
-                        ..Default::default()
+                    let Some(wakeup) = wakeup else {
+                        return LogData {
+                            request: request.request,
+                            offset: request.offset.max(0) as u64,
+                            ..Default::default()
+                        };
                     };
+                    tokio::select! {
+                        () = wakeup.wait() => {}
+                        () = sleep_until(until) => {}
+                        () = answers.closed() => {}
+                    }
                 }
                 Err(error) => {
                     tracing::warn!(attempt = %key, "can't read its log: {error}");
