@@ -6,12 +6,12 @@
 use std::{
     ffi::OsStr,
     fs::{File, FileTimes, Permissions},
-    io::{self, BufReader, BufWriter, ErrorKind, Read, Write},
+    io::{self, BufReader, ErrorKind, Read, Write},
     os::{
         fd::OwnedFd,
         unix::{ffi::OsStrExt, fs::PermissionsExt},
     },
-    path::{Component, Path},
+    path::{Component, Path, PathBuf},
     sync::Weak,
     time::SystemTime,
 };
@@ -42,10 +42,7 @@ pub(super) fn copy(
     directory: &Path,
     wanted: &Weak<()>,
 ) -> io::Result<()> {
-    let target = Target {
-        wanted,
-        time: SystemTime::now(),
-    };
+    let mut target = Target::new(wanted);
     if archive.path == proto::archives::PROJECT_PATH {
         return target.extract(content, directory);
     }
@@ -57,9 +54,8 @@ pub(super) fn copy(
         ArchiveFormat::Tar => target
             .directory(&path, 0o755)
             .and_then(|()| target.extract(content, &path)),
-        // Between two files, the kernel shares blocks where the file system can.
-        ArchiveFormat::File => target.file(&path, 0o600, |file| target.copy(&content, file)),
-        ArchiveFormat::Executable => target.file(&path, 0o700, |file| target.copy(&content, file)),
+        ArchiveFormat::File => target.copy_file(&content, &path, 0o600),
+        ArchiveFormat::Executable => target.copy_file(&content, &path, 0o700),
         ArchiveFormat::Unspecified => Err(invalid("this worker doesn't know its format")),
     }
 }
@@ -79,10 +75,23 @@ struct Target<'a> {
     wanted: &'a Weak<()>,
     /// The modification time of every file, so that `make` finds none newer than another.
     time: SystemTime,
+    /// The directory of the last entry, which most often has the next one too. No entry can replace a directory.
+    parent: Option<(PathBuf, OwnedFd)>,
+    /// One buffer for all entries: clearing a new one takes a third as long as writing a small file.
+    buffer: Vec<u8>,
 }
 
-impl Target<'_> {
-    fn extract(&self, content: impl Read, root: &Path) -> io::Result<()> {
+impl<'a> Target<'a> {
+    fn new(wanted: &'a Weak<()>) -> Self {
+        Self {
+            wanted,
+            time: SystemTime::now(),
+            parent: None,
+            buffer: Vec::new(),
+        }
+    }
+
+    fn extract(&mut self, content: impl Read, root: &Path) -> io::Result<()> {
         let mut tar = tar::Archive::new(BufReader::with_capacity(BUFFER_BYTES, content));
         let mut long_name = None;
         let mut long_link = None;
@@ -125,7 +134,7 @@ impl Target<'_> {
     }
 
     fn entry(
-        &self,
+        &mut self,
         entry: &mut tar::Entry<'_, impl Read>,
         root: &Path,
         name: &Path,
@@ -148,27 +157,23 @@ impl Target<'_> {
                     .or_else(|| Some(header.link_name_bytes()?.into_owned()))
                     .unwrap_or_default();
                 let (parent, name) = self.parent(&path)?;
-                remove(&parent, name)?;
-                Ok(symlinkat(target.as_slice(), &parent, name)?)
+                remove(parent, name)?;
+                Ok(symlinkat(target.as_slice(), parent, name)?)
             }
-            EntryType::Regular => self.file(&path, mode, |file| {
-                let mut buffered = BufWriter::with_capacity(BUFFER_BYTES, file);
-                self.copy(entry, &mut buffered)
-                    .and_then(|()| buffered.flush())
-            }),
+            EntryType::Regular => self.write_file(entry, &path, mode),
             _ => Err(invalid("it is not a file, a directory or a symbolic link")),
         }
     }
 
     /// Makes a directory, in place of a file or a link. One that exists keeps its content.
-    fn directory(&self, path: &Path, mode: u32) -> io::Result<()> {
+    fn directory(&mut self, path: &Path, mode: u32) -> io::Result<()> {
         let (parent, name) = self.parent(path)?;
-        match remove(&parent, name) {
+        match remove(parent, name) {
             Err(Errno::ISDIR) => {}
-            removed => removed.and_then(|()| mkdirat(&parent, name, Mode::RWXU))?,
+            removed => removed.and_then(|()| mkdirat(parent, name, Mode::RWXU))?,
         }
         let made = openat(
-            &parent,
+            parent,
             name,
             OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
             Mode::empty(),
@@ -177,35 +182,58 @@ impl Target<'_> {
         Ok(fchmod(made, Mode::from_raw_mode(mode | 0o700))?)
     }
 
-    fn file(
-        &self,
-        path: &Path,
-        mode: u32,
-        fill: impl FnOnce(&mut File) -> io::Result<()>,
-    ) -> io::Result<()> {
+    fn write_file(&mut self, content: &mut impl Read, path: &Path, mode: u32) -> io::Result<()> {
+        let mut file = self.create(path)?;
+        self.buffer.resize(BUFFER_BYTES, 0);
+
+        while let length @ 1.. = content.read(&mut self.buffer)? {
+            file.write_all(&self.buffer[..length])?;
+            self.check_wanted()?;
+        }
+        self.finish(&file, mode)
+    }
+
+    /// Between two files, the kernel shares blocks where the file system can.
+    fn copy_file(&mut self, content: &File, path: &Path, mode: u32) -> io::Result<()> {
+        let mut file = self.create(path)?;
+
+        while io::copy(&mut content.take(STEP_BYTES), &mut file)? == STEP_BYTES {
+            self.check_wanted()?;
+        }
+        self.finish(&file, mode)
+    }
+
+    /// Makes an empty file, in place of a file or a link.
+    fn create(&mut self, path: &Path) -> io::Result<File> {
         let (parent, name) = self.parent(path)?;
-        remove(&parent, name)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let mut file = File::from(openat(&parent, name, flags, Mode::RUSR | Mode::WUSR)?);
-        fill(&mut file)?;
+        let create = || openat(parent, name, flags, Mode::RUSR | Mode::WUSR);
+
+        let created = match create() {
+            Err(Errno::EXIST) => remove(parent, name).and_then(|()| create()),
+            created => created,
+        };
+        Ok(File::from(created?))
+    }
+
+    fn finish(&self, file: &File, mode: u32) -> io::Result<()> {
         file.set_times(FileTimes::new().set_modified(self.time))?;
         file.set_permissions(Permissions::from_mode(mode))
     }
 
-    fn copy(&self, mut from: impl Read, to: &mut impl Write) -> io::Result<()> {
-        while io::copy(&mut from.by_ref().take(STEP_BYTES), to)? == STEP_BYTES {
-            self.check_wanted()?;
-        }
-        Ok(())
-    }
-
-    fn parent<'p>(&self, path: &'p Path) -> io::Result<(OwnedFd, &'p OsStr)> {
+    fn parent<'p>(&mut self, path: &'p Path) -> io::Result<(&OwnedFd, &'p OsStr)> {
         self.check_wanted()?;
         let (parent, name) = path
             .parent()
             .zip(path.file_name())
             .ok_or(ErrorKind::InvalidInput)?;
-        Ok((files::directory(parent)?, name))
+
+        let opened = match self.parent.take() {
+            Some((last, opened)) if last.as_os_str() == parent.as_os_str() => (last, opened),
+            _ => (parent.to_owned(), files::directory(parent)?),
+        };
+        let (_, directory) = &*self.parent.insert(opened);
+        Ok((directory, name))
     }
 
     fn check_wanted(&self) -> io::Result<()> {
@@ -280,11 +308,8 @@ mod tests {
             tar.append(&header, content.as_bytes()).unwrap();
         }
         let waiting = Arc::new(());
-        let target = Target {
-            wanted: &Arc::downgrade(&waiting),
-            time: SystemTime::now(),
-        };
-        target.extract(tar.into_inner().unwrap().as_slice(), root)
+        let wanted = Arc::downgrade(&waiting);
+        Target::new(&wanted).extract(tar.into_inner().unwrap().as_slice(), root)
     }
 
     #[test]
@@ -313,6 +338,27 @@ mod tests {
             fs::read_link(root.path().join("up")).unwrap(),
             Path::new("../x")
         );
+    }
+
+    #[test]
+    fn each_file_gets_its_own_directory_and_content_whatever_came_before() {
+        use EntryType::{Directory, Regular};
+        let root = tempfile::tempdir().unwrap();
+        let long = "x".repeat(2 * BUFFER_BYTES + 1);
+        let entries = [
+            (Directory, "a", ""),
+            (Regular, "a/same", "replaced"),
+            (Regular, "a/long", &*long),
+            (Directory, "b", ""),
+            (Regular, "b/same", "b"),
+            (Regular, "a/same", "a"),
+            (Regular, "same", ""),
+        ];
+        extract(root.path(), &entries).unwrap();
+
+        let read = |name| fs::read_to_string(root.path().join(name)).unwrap();
+        assert_eq!(["a/same", "b/same", "same"].map(read), ["a", "b", ""]);
+        assert!(read("a/long") == long);
     }
 
     #[test]
