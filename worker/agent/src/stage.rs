@@ -1,6 +1,6 @@
 //! Data in and out of a task's directory, by way of S3.
 //!
-//! Inputs are fetched before a task starts ([`Stage::stage_in`]). Outputs are uploaded when it has succeeded, but
+//! Inputs are fetched before a task starts ([`Stage::stage_in_after`]). Outputs are uploaded when it has succeeded, but
 //! not completed ([`Stage::stage_out`]): nobody can see them until the grid has accepted that attempt and a
 //! worker, this one or another, completes them ([`Stage::publish`]). [`logs`] uploads what tasks wrote.
 //!
@@ -64,6 +64,7 @@ use worker_core::outputs::Glob;
 use self::progress::tried;
 use crate::files;
 pub use failure::StageFailure;
+pub use input::Gate;
 use object::ObjectUrl;
 pub use output::EarlierUploads;
 pub use reuse::InputVersion;

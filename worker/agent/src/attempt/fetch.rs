@@ -1,12 +1,13 @@
 //! The part of an attempt's preparation that waits for others: files, inputs, secrets, image and Python environment.
 
 use std::{
-    io,
+    io, mem,
     net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+use futures::future::try_join;
 use proto::{
     archives::PROJECT_PATH,
     v1::{Cause, Input},
@@ -31,7 +32,7 @@ use crate::{
     node::Place,
     session::{blobs::Blobs, connection::Coordinators},
     stage::{
-        ResolvedInput, ResolvedOutput, Stage, StageFailure,
+        Gate, ResolvedOutput, Stage, StageFailure,
         staged_files::{FilledDirectory, ProjectFiles},
     },
 };
@@ -92,15 +93,8 @@ impl Fetch {
             .map(|output| ResolvedOutput::new(output, spec.current_staging))
             .collect();
 
-        // Where paths collide, later files replace earlier ones.
-        let project = self.place_project(work, &outputs).await?;
-        self.place_local_files(work, ready.launch.fork_server.as_ref())
-            .await?;
-        let wanted_inputs = self.place_own_inputs(work).await?;
-        let inputs = job_outputs::resolve(&self.grid, &self.stage, key, wanted_inputs).await?;
-        self.stage_inputs(work, &inputs)
-            .await
-            .map_err(stage_in_error)?;
+        let server = ready.launch.fork_server.as_ref();
+        let project = self.fill(work, &outputs, server).await?;
         self.restore_checkpoint(work)
             .await
             .map_err(stage_in_error)?;
@@ -134,6 +128,40 @@ impl Fetch {
 
         self.note_staged_files(outputs, project).await?;
         Ok(ready)
+    }
+
+    /// Places the project, the local files and the inputs; where paths collide, later ones replace earlier ones. Inputs
+    /// are downloaded while the others are placed. Returns the result of [`Self::place_project`].
+    async fn fill(
+        &self,
+        work: &Path,
+        outputs: &[ResolvedOutput],
+        server: Option<&ForkServer>,
+    ) -> Result<ProjectFiles, AttemptError> {
+        let spec = self.plan.spec();
+        let wanted = self.plan.inputs(&Values::new(&self.task)?)?;
+        let mut inputs =
+            TaskInputs::find(wanted, spec, self.task.key, &self.grid, &self.blobs).await?;
+        let remote_inputs = mem::take(&mut inputs.remote);
+        let gate = Gate::closed();
+
+        let placing = Box::pin(async {
+            let project = self.place_project(work, outputs).await?;
+            self.place_local_files(work, server).await?;
+
+            let grid_prefix = &self.paths.session_record.grid_prefix;
+            let owner = &self.task.job.owner;
+            inputs.place(work, &self.stage, grid_prefix, owner).await?;
+
+            gate.open();
+            Ok::<_, AttemptError>(project)
+        });
+        // A failed download doesn't interrupt the placing, so a task's error doesn't depend on which is faster.
+        let downloading = async { Ok(self.stage_inputs(work, remote_inputs, &gate).await) };
+
+        let (project, downloaded) = try_join(placing, downloading).await?;
+        downloaded?;
+        Ok(project)
     }
 
     /// Notes the files that match an output already, so that they aren't taken for the task's.
@@ -213,23 +241,15 @@ impl Fetch {
         Ok(())
     }
 
-    /// Places the task's own local files and its tables of rows, and returns the other inputs.
-    async fn place_own_inputs(&self, work: &Path) -> Result<Vec<Input>, AttemptError> {
-        let spec = self.plan.spec();
-        let wanted = self.plan.inputs(&Values::new(&self.task)?)?;
-        let found = TaskInputs::find(wanted, spec, self.task.key, &self.grid, &self.blobs).await?;
-
-        let grid_prefix = &self.paths.session_record.grid_prefix;
-        let owner = &self.task.job.owner;
-        Box::pin(found.place(work, &self.stage, grid_prefix, owner)).await
-    }
-
     /// Downloads the inputs with the rights of the job's owner.
     async fn stage_inputs(
         &self,
         work: &Path,
-        inputs: &[ResolvedInput],
-    ) -> Result<(), StageFailure> {
+        wanted: Vec<Input>,
+        gate: &Gate,
+    ) -> Result<(), AttemptError> {
+        let key = self.task.key;
+        let inputs = job_outputs::resolve(&self.grid, &self.stage, key, wanted).await?;
         if inputs.is_empty() {
             return Ok(());
         }
@@ -238,11 +258,13 @@ impl Fetch {
         let owner = &self.task.job.owner;
         let stage = self
             .stage
-            .for_owner(&self.grid, session_record, self.task.key)
-            .await?;
-        stage
-            .stage_in(work, inputs, &session_record.grid_prefix, owner)
+            .for_owner(&self.grid, session_record, key)
             .await
+            .map_err(stage_in_error)?;
+        stage
+            .stage_in_after(gate, work, &inputs, &session_record.grid_prefix, owner)
+            .await
+            .map_err(stage_in_error)
     }
 
     async fn restore_checkpoint(&self, work: &Path) -> Result<(), StageFailure> {

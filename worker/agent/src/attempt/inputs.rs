@@ -92,14 +92,14 @@ impl TaskInputs {
         of_files.chain(of_tables).collect()
     }
 
-    /// Puts the inputs that aren't remote into `work`, and returns the others. `stage` must be the worker's own.
+    /// Puts the inputs that aren't remote into `work`. `stage` must be the worker's own.
     pub async fn place(
         self,
         work: &Path,
         stage: &Stage,
         grid_prefix: &str,
         owner: &str,
-    ) -> Result<Vec<Input>, AttemptError> {
+    ) -> Result<(), AttemptError> {
         for file in self.own_files {
             let Some(pack) = &file.pack else {
                 write(work, &file.content.path, Vec::new()).await?;
@@ -115,7 +115,7 @@ impl TaskInputs {
         for table in self.tables {
             write(work, &table.path, table.csv).await?;
         }
-        Ok(self.remote)
+        Ok(())
     }
 }
 

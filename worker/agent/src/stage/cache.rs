@@ -223,6 +223,16 @@ impl Drop for Claim<'_> {
 }
 
 impl Claim<'_> {
+    /// Leaves the object to others until `pause` has ended, and claims it again. It may be evicted meanwhile.
+    pub async fn release_during(self, pause: impl Future<Output = ()>) -> Self {
+        let cache = self.cache;
+        let name = self.name.clone();
+        drop(self);
+
+        pause.await;
+        cache.claim_by_name(name).await
+    }
+
     /// The cached file, if it is there and as it was.
     pub fn file(&self) -> Option<PathBuf> {
         let path = self.path();

@@ -38,6 +38,7 @@ const WRITE_BYTES: usize = 64 << 10;
 /// The most chunks of one write. A short chunk may keep a long buffer of its connection alive.
 const BATCH_CHUNKS: usize = 32;
 
+#[derive(Clone)]
 pub(super) struct Head {
     pub size: u64,
     pub etag: String,

@@ -1,23 +1,49 @@
 //! Stages inputs into a task's directory.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::folders::Use;
+use tokio::sync::Semaphore;
 use worker_core::outputs::parts;
 
 use super::{
-    MAX_REQUESTS, ResolvedInput, Stage, StageFailure, connections::Allowance, download::Head,
-    object::ObjectUrl, web,
+    MAX_REQUESTS, ResolvedInput, Stage, StageFailure, cache::Claim, connections::Allowance,
+    download::Head, object::ObjectUrl, web,
 };
 use crate::stage::progress;
 
+/// Keeps downloaded inputs out of a task's directory until the files that they may replace are there.
+pub struct Gate(Semaphore);
+
+impl Gate {
+    /// A gate that isn't open yet.
+    pub fn closed() -> Self {
+        Self(Semaphore::new(0))
+    }
+
+    /// Lets all inputs through from now on.
+    pub fn open(&self) {
+        // Closing a semaphore ends every wait for it.
+        self.0.close();
+    }
+
+    fn is_open(&self) -> bool {
+        self.0.is_closed()
+    }
+
+    async fn opened(&self) {
+        let _ = self.0.acquire().await;
+    }
+}
+
 impl Stage {
-    /// Fetches all inputs, side by side. They are there, whole and checked, when it returns; read-only, since
-    /// their bytes may be shared with the cache. What lies below `grid_prefix` is no input. Connections to web
-    /// servers count towards the share of `owner`.
-    pub async fn stage_in(
+    /// Fetches all inputs, side by side, and places them once `gate` is open. They are there, whole and checked, when it
+    /// returns; read-only, since their bytes may be shared with the cache. What lies below `grid_prefix` is no input.
+    /// Connections to web servers count towards the share of `owner`.
+    pub async fn stage_in_after(
         &self,
+        gate: &Gate,
         directory: &Path,
         inputs: &[ResolvedInput],
         grid_prefix: &str,
@@ -31,7 +57,7 @@ impl Stage {
 
         let downloads = self.allowance(owner);
         stream::iter(objects.into_iter().flatten())
-            .map(|wanted| self.bring(directory, wanted, &downloads))
+            .map(|wanted| self.bring(gate, directory, wanted, &downloads))
             .buffer_unordered(MAX_REQUESTS)
             .try_collect()
             .await
@@ -83,18 +109,24 @@ impl Stage {
     /// Gets one object into the cache, and from there into the task's directory.
     async fn bring(
         &self,
+        gate: &Gate,
         directory: &Path,
         wanted: InputRequest,
         downloads: &Allowance,
     ) -> Result<(), StageFailure> {
         let InputRequest { source, path } = wanted;
         let url = source.name();
-        let (claim, cached) = match source {
-            Source::Object(ref object, ref etag, ref stage) => {
-                stage.fetch(object, etag.as_deref()).await?
+        let (claim, cached) = loop {
+            let (claim, cached) = self.fetch_source(&source, downloads).await?;
+            if gate.is_open() {
+                break (claim, cached);
             }
-            Source::Listed(object, head) => self.fetch_listed(&object, None, head).await?,
-            Source::Web(source) => self.fetch_from_web(&source, downloads).await?,
+
+            // Other tasks that want the object must not wait for this task's project.
+            let claim = claim.release_during(gate.opened()).await;
+            if let Some(cached) = claim.file() {
+                break (claim, cached);
+            }
         };
 
         if self.inner.placer.link(&cached, directory, &path) {
@@ -119,6 +151,18 @@ impl Stage {
             )),
             Ok(Err(error)) => Err(StageFailure::of_disk(&url, &error)),
             Err(stopped) => Err(StageFailure::transient(&url, stopped)),
+        }
+    }
+
+    async fn fetch_source<'a>(
+        &'a self,
+        source: &'a Source,
+        downloads: &Allowance,
+    ) -> Result<(Claim<'a>, PathBuf), StageFailure> {
+        match source {
+            Source::Object(object, etag, stage) => stage.fetch(object, etag.as_deref()).await,
+            Source::Listed(object, head) => self.fetch_listed(object, None, head.clone()).await,
+            Source::Web(source) => self.fetch_from_web(source, downloads).await,
         }
     }
 }

@@ -6,6 +6,7 @@ mod folders;
 mod mock_aws;
 mod races;
 mod results;
+mod shipped;
 mod wire;
 
 use std::{
@@ -113,6 +114,22 @@ impl Grid {
         fs::read_dir(self.root.path().join("cache/objects"))
             .unwrap()
             .count()
+    }
+}
+
+impl Stage {
+    /// Stages inputs that wait for no other files.
+    async fn stage_in(
+        &self,
+        directory: &Path,
+        inputs: &[ResolvedInput],
+        grid_prefix: &str,
+        owner: &str,
+    ) -> Result<(), StageFailure> {
+        let gate = Gate::closed();
+        gate.open();
+        self.stage_in_after(&gate, directory, inputs, grid_prefix, owner)
+            .await
     }
 }
 
