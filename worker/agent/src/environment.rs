@@ -3,10 +3,11 @@
 //!
 //! A [`build`] is a process of the keeper, with the user and the sandbox of the attempt that first needs the environment.
 //! Afterwards its [`editable`] packages are pointed at each task's own copy of the project, and the agent [seals](seal) it
-//! and adds it to the [`store`].
+//! and adds it to the [`store`]. Another kind of build compiles the project's [`bytecode`].
 
 mod activation;
 mod build;
+mod bytecode;
 mod definition;
 mod editable;
 mod reads;
@@ -70,9 +71,12 @@ pub struct Environments {
     requests: Mutex<HashMap<blake3::Hash, Arc<AsyncMutex<LastResult>>>>,
     /// A lock for each definition that is being built; different projects may have the same.
     building: Mutex<HashMap<blake3::Hash, Weak<AsyncMutex<()>>>>,
+    /// The number of tasks that have found no bytecode, by its key.
+    uncompiled: Mutex<HashMap<blake3::Hash, u32>>,
 }
 
 /// An attempt that needs an environment.
+#[derive(Clone, Copy)]
 pub struct Request<'a> {
     /// The attempt.
     pub task: &'a Task,
@@ -159,7 +163,7 @@ impl Environments {
         let (steps, received) = mpsc::unbounded_channel();
         let store = Store::open(config.state_dir.join(FOLDER))?;
         let state_dir = config.state_dir.clone();
-        let (requests, building) = Default::default();
+        let (requests, building, uncompiled) = Default::default();
         Ok((
             Self {
                 store,
@@ -168,6 +172,7 @@ impl Environments {
                 steps,
                 requests,
                 building,
+                uncompiled,
             },
             received,
         ))

@@ -81,6 +81,24 @@ fn a_change_of_any_file_that_the_build_has_read_builds_again_and_its_output_stay
 }
 
 #[test]
+fn later_tasks_get_the_projects_bytecode_which_is_no_output_and_hides_no_edit() {
+    let Some(grid) = start("uv", include_str!("shipping/project.sh")) else {
+        return;
+    };
+    let task = r#"set -e; pyc=$(echo src/demo/__pycache__/*.pyc); test -f "$pyc" || exit 0
+        before=$(stat -c %i "$pyc"); python -c 'import demo'; test "$before" = "$(stat -c %i "$pyc")"
+        echo 'VERSION = 2' > src/demo/__init__.py; python -Bc 'import demo; print(demo.VERSION)' > src/seen"#;
+    fs::write(grid.file("task.sh"), task).unwrap();
+
+    let submit = "millgrid submit --wait --ship . --uv --array 1-4%1 --out-optional 'src/**=s3://dev/compiled/{index}/'";
+    grid.shell(&format!("{submit} -- sh task.sh")).ok();
+
+    let seen = [1, 2, 3, 4].map(|index| grid.get(&format!("compiled/{index}/seen")));
+    assert_eq!(seen.into_iter().flatten().collect::<String>(), "2\n2\n");
+    assert!(!grid.object("compiled/4/demo/__pycache__").exists());
+}
+
+#[test]
 fn a_workspace_member_with_extras_and_groups_gets_what_uv_installs_here() {
     let Some(grid) = start("uv", include_str!("shipping/project.sh")) else {
         return;

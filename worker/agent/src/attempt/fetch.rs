@@ -94,7 +94,7 @@ impl Fetch {
             .collect();
 
         let server = ready.launch.fork_server.as_ref();
-        let project = self.fill(work, &outputs, server).await?;
+        let mut project = self.fill(work, &outputs, server).await?;
         self.restore_checkpoint(work)
             .await
             .map_err(stage_in_error)?;
@@ -112,7 +112,7 @@ impl Fetch {
         }
 
         // A build of the environment needs the image and the secrets.
-        self.provide_environment(&mut ready).await?;
+        self.provide_environment(&mut ready, &mut project).await?;
 
         if let Some(image) = &mut ready.image {
             let isolation = image.isolation_in(&self.paths.directory).await;
@@ -301,8 +301,12 @@ impl Fetch {
             .map_err(|stopped| system("give the task its directory", &io::Error::other(stopped)))?
     }
 
-    /// Puts the attempt into its Python environment, if its job has one.
-    async fn provide_environment(&self, ready: &mut Ready) -> Result<(), AttemptError> {
+    /// Puts the attempt into its Python environment, if its job has one, and adds the bytecode for that to the project.
+    async fn provide_environment(
+        &self,
+        ready: &mut Ready,
+        project: &mut ProjectFiles,
+    ) -> Result<(), AttemptError> {
         let spec = self.plan.spec();
         let Some(wanted) = environment::wanted(spec) else {
             return Ok(());
@@ -318,6 +322,12 @@ impl Fetch {
             blobs: &self.blobs,
         };
         let provided = Box::pin(self.environments.provide(request, &mut ready.launch)).await?;
+
+        let bytecode = self
+            .environments
+            .provide_bytecode(request, &provided, &ready.launch);
+        project.add(&Box::pin(bytecode).await);
+
         ready.environment = Some(provided);
         Ok(())
     }

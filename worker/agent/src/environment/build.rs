@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    fs::{self, Permissions},
+    fs::{self, File, Permissions},
     io::{self, Read, Seek, SeekFrom},
     os::unix::fs::{PermissionsExt, lchown},
     path::{Path, PathBuf},
@@ -176,17 +176,7 @@ impl<'a> Build<'a> {
             tracing::warn!("can't watch the files that a build reads: {error}")
         });
         let started = SystemTime::now();
-        if user != 0 {
-            let folder = self.draft.folder.clone();
-            let given = blocking(move || {
-                task_user::give(&folder.join(BUILD), user)?;
-                lchown(&folder, None, Some(user))?;
-                fs::set_permissions(&folder, Permissions::from_mode(0o710))
-            });
-            given
-                .await
-                .map_err(|error| system("give the build its directory", &error))?;
-        }
+        self.hand_over().await?;
         self.install(&recipe, launch).await?;
         let root = self.root();
         let folder = self.draft.folder.clone();
@@ -239,6 +229,49 @@ impl<'a> Build<'a> {
             contents,
             reads,
         })
+    }
+
+    /// Runs a compiler in the copy of the project instead of an installer, and returns its standard output.
+    pub async fn compile(
+        self,
+        program: &Path,
+        arguments: &[String],
+        launch: &Launch,
+    ) -> Result<File, AttemptError> {
+        let failed = |error: io::Error| system("compile the project", &error);
+
+        self.hand_over().await?;
+        let exit = self.step(program, arguments, launch).await?;
+
+        let has_succeeded = matches!(exit.end, End::ExitCode) && exit.exit_code == 0;
+        if !has_succeeded || exit.lost_bytes > 0 {
+            let why = format!("{:?}, with exit code {}", exit.end, exit.exit_code);
+            return Err(failed(io::Error::other(why)));
+        }
+
+        // The keeper makes no file for a process that prints nothing.
+        let output = self.draft.folder.join(STDOUT);
+        files::append(&output)
+            .and_then(|_| files::open(&output))
+            .map_err(failed)
+    }
+
+    /// Gives the build's directory to the owner's user, if there is one.
+    async fn hand_over(&self) -> Result<(), AttemptError> {
+        let user = self.user;
+        if user == 0 {
+            return Ok(());
+        }
+
+        let folder = self.draft.folder.clone();
+        let given = blocking(move || {
+            task_user::give(&folder.join(BUILD), user)?;
+            lchown(&folder, None, Some(user))?;
+            fs::set_permissions(&folder, Permissions::from_mode(0o710))
+        });
+        given
+            .await
+            .map_err(|error| system("give the build its directory", &error))
     }
 
     /// Runs the recipe with the tool on the task's `PATH`, or else with the worker's, or else without one.
@@ -461,7 +494,7 @@ impl<'a> Build<'a> {
         let copy = self.draft.folder.join(tool);
         let copied = blocking(move || {
             let mut file = files::create(&copy, 0o700)?;
-            io::copy(&mut fs::File::open(found)?, &mut file)?;
+            io::copy(&mut File::open(found)?, &mut file)?;
             file.set_permissions(Permissions::from_mode(0o555))
                 .map(|()| Some(copy))
         });

@@ -1,5 +1,6 @@
 //! The archives of a job: downloaded into the cache, verified by their hash, and copied into a task's directory.
 
+mod bytecode;
 mod changes;
 mod unpack;
 

@@ -78,6 +78,11 @@ impl ProjectFiles {
         spawn_blocking(move || Self::of_walk(walk)).await?
     }
 
+    /// Counts further files as the project's, such as its bytecode.
+    pub fn add(&mut self, files: &[Metadata]) {
+        self.0.extend(files.iter().map(FileIdentity::of));
+    }
+
     fn of_walk(walk: WalkDir) -> io::Result<Self> {
         let mut identities = BTreeSet::new();
         for entry in walk {
