@@ -76,7 +76,7 @@ const EXIT_TIMEOUT_MS: u64 = 10_000;
 /// Used spares are dismissed after this idle time, since they may hold much memory.
 const IDLE_SPARE_MS: u64 = 10_000;
 
-/// The answer to a spawning thread that asks for a spare.
+/// The answer to a supervisor that asks for a spare.
 pub(crate) enum Offer {
     /// A spare is ready.
     Spare(Spare),

@@ -4,6 +4,7 @@ pub(crate) mod error;
 pub(crate) mod guardian;
 mod main_loop;
 pub(crate) mod shared;
+mod supervisors;
 
 use std::{
     fs::{self, File},
@@ -20,18 +21,18 @@ use rustix::{
     io::Errno,
 };
 
-use self::{main_loop::MainLoop, shared::Shared};
+use self::{main_loop::MainLoop, shared::Shared, supervisors::Supervisors};
 use crate::{
     KeeperError,
     connection::socket,
     exec, fork_servers,
     isolation::cgroup::Cgroups,
     protocol::Handover,
-    start::{spawn::Stack, spawner},
+    start::spawn::Stack,
     system::{descriptors, signals},
     table::ProcessTable,
     upgrade::{self, Inherited},
-    watch::{disk, memory, reaper},
+    watch::{disk, memory, reaper::Reaper},
 };
 
 /// A predecessor's guardian holds the lock until the predecessor's tasks are dead.
@@ -39,9 +40,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Stack of a thread; none calls deep.
 const STACK_LEN: usize = 128 << 10;
-/// Spawning threads: one per processor, within these bounds.
-const MIN_SPAWNERS: usize = 2;
-const MAX_SPAWNERS: usize = 8;
+/// Tasks that start at once: one per processor, within these bounds.
+const MIN_STARTING: usize = 2;
+const MAX_STARTING: usize = 8;
 
 /// Keeps processes for whatever agent connects at `directory`, until asked to end by SIGTERM, SIGINT or a
 /// `Shutdown`: then it kills them all.
@@ -140,13 +141,18 @@ fn take_over(shared: &Shared, saved: Handover, files: Inherited) -> io::Result<O
 fn start_threads(shared: &Arc<Shared>, adopted: Vec<i32>) -> Result<(), KeeperError> {
     let new_stack = || Stack::new().map_err(KeeperError::system("map a stack"));
 
-    let processors = thread::available_parallelism().map_or(MIN_SPAWNERS, usize::from);
-    for _ in 0..processors.clamp(MIN_SPAWNERS, MAX_SPAWNERS) {
+    let processors = thread::available_parallelism().map_or(MIN_STARTING, usize::from);
+    let max_starting = processors.clamp(MIN_STARTING, MAX_STARTING);
+    let reaper = Reaper::new(shared, adopted);
+    let supervisors = Arc::new(Supervisors::new(reaper, max_starting));
+    for _ in 0..supervisors.threads() {
+        let supervisors = Arc::clone(&supervisors);
         let stack = new_stack()?;
-        start_thread("spawner", shared, move |shared| spawner::run(shared, stack))?;
+        start_thread("supervisor", shared, move |shared| {
+            supervisors.run(shared, stack)
+        })?;
     }
 
-    start_thread("reaper", shared, move |shared| reaper::run(shared, adopted))?;
     start_thread("streams", shared, |shared| shared.streams.run())?;
 
     let stack = new_stack()?;

@@ -1,4 +1,4 @@
-//! Starts the processes of tasks. A [`spawner`] thread takes an order from the table, [`prepare`] converts it to C types,
+//! Starts the processes of tasks. The [`spawner`] gets an order its pipes and confinement, [`prepare`] converts it to C types,
 //! and [`spawn`] clones the process and executes its program.
 
 pub(crate) mod error;

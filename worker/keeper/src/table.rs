@@ -46,7 +46,7 @@ const MAX_UNSENT: usize = 64 << 20;
 /// The most bytes that a listed process takes in a welcome, beside its memo and its end's detail.
 const LISTED_LEN: usize = 128;
 
-/// A process to be made, taken by a spawning thread.
+/// A process to be made, taken by a supervisor.
 pub(crate) struct SpawnRequest {
     pub key: Key,
     pub spawn: Spawn,
@@ -154,8 +154,14 @@ pub(crate) struct ProcessTable {
     pub servers: Servers,
     /// The numbers of the spawns under way, whose children may not be in the table yet.
     spawns_under_way: BTreeSet<u64>,
-    /// Outcomes that the thread of a sandbox has left to a spawning thread.
+    /// Outcomes that the thread of a sandbox has left to a supervisor.
     pub handed_back: Vec<SpawnResult>,
+    /// The number of supervisors that are starting a task, and so can't reap.
+    pub starting_supervisors: usize,
+    /// Whether the reaper has left an ended child for later, because a spawn under way may have made it.
+    pub reaper_awaits_spawn: bool,
+    /// The time at which the reaper needs a round even if no child ends. The main thread keeps that timer.
+    pub reaper_due_ms: Option<u64>,
     /// The number of the latest spawn.
     latest_spawn: u64,
     /// Children that were unknown at the last search for strays and have not become tasks since. A fork server's
@@ -179,6 +185,9 @@ impl ProcessTable {
             servers: Servers::default(),
             spawns_under_way: BTreeSet::new(),
             handed_back: Vec::new(),
+            starting_supervisors: 0,
+            reaper_awaits_spawn: false,
+            reaper_due_ms: None,
             latest_spawn: 0,
             suspects: HashMap::new(),
             reading: BTreeSet::new(),
@@ -510,7 +519,7 @@ impl ProcessTable {
                 let number = running.map_or(libc::SIGTERM, |task| task.confinement.stop_signal());
                 process_tree::tell(pid, tag, orphans_in_sandbox, number);
             }
-            // Once the process has ended, the reaping thread kills its descendants.
+            // Once the process has ended, the reaper kills its descendants.
             Signal::Kill => {
                 process::signal_group(pid, libc::SIGKILL);
                 // The process may have joined the group of one of its children.

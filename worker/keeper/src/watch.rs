@@ -1,4 +1,4 @@
-//! The threads that watch running tasks. The [`reaper`] notices their ends; [`memory`] and [`disk`] enforce their limits.
+//! Watches running tasks. The [`reaper`] notices their ends; [`memory`] and [`disk`] enforce their limits.
 
 pub(crate) mod disk;
 pub(crate) mod memory;

@@ -97,8 +97,7 @@ fn connect(shared: &Shared, order: &Exec) -> io::Result<OwnedFd> {
 fn serve_guest(shared: &Shared, order: Exec, control: &Arc<UnixStream>) {
     let number = shared.lock().begin_spawn();
     let started = start(shared, order, control);
-    shared.lock().end_spawn(number);
-    shared.entered.notify_all();
+    shared.end_spawn(shared.lock(), number);
     match started {
         // The outputs stay open here, so that the agent sees no end of them before the guest's own.
         Ok(_outputs) => {

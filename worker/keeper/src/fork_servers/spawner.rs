@@ -45,9 +45,7 @@ pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
                         .and_then(|definition| start(shared, definition, number, &mut stack));
                     let mut table = shared.lock();
                     table.servers.started(&id, started, boottime_ms());
-                    table.end_spawn(number);
-                    drop(table);
-                    shared.entered.notify_all();
+                    shared.end_spawn(table, number);
                 }
                 Effect::Fork(id) => shared.lock().servers.fork(&id, boottime_ms()),
             }

@@ -93,7 +93,7 @@ pub(crate) fn namespace(
     [outer_user, outer_group]: [u32; 2],
 ) -> io::Result<File> {
     let mut stack = Stack::new()?;
-    // A namespace can only be made with a process in it. Without an exit signal, the reaping thread doesn't see this one.
+    // A namespace can only be made with a process in it. Without an exit signal, the reaper doesn't see this one.
     let flags = libc::CLONE_NEWUSER | libc::CLONE_VM | libc::CLONE_FILES;
     let keeper = ptr::without_provenance_mut(std::process::id() as usize);
     // SAFETY: `sleep` touches nothing but its stack, which is unmapped only after the process was reaped.

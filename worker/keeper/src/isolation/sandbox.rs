@@ -113,13 +113,6 @@ impl Sandboxes {
         built
     }
 
-    /// Whether a task could get such a sandbox now, without building one.
-    pub fn has_idle(&self, spec: &protocol::Sandbox) -> bool {
-        self.idle()
-            .iter()
-            .any(|(sandbox, _)| sandbox.spec() == spec)
-    }
-
     /// Sandboxes of other images stay for their own tasks.
     fn take_idle(&self, spec: &protocol::Sandbox) -> Option<Arc<Sandbox>> {
         let mut idle = self.idle();

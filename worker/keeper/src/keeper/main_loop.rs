@@ -109,6 +109,7 @@ impl<'a> MainLoop<'a> {
             let mut table = self.shared.lock();
             table.decide(|core| core.on_time(now));
             let servers_due_ms = self.wake_servers_if_due(&table, now.boot_ms);
+            let reaper_due_ms = self.wake_reaper_if_due(&mut table, now.boot_ms);
 
             if signals::asked_to_end() && !table.core.is_ending() {
                 table.decide(|core| core.end_all(now));
@@ -129,7 +130,13 @@ impl<'a> MainLoop<'a> {
             let upgrade_due_ms = upgrade.and_then(|request| self.try_upgrade(request, now.boot_ms));
             self.send();
 
-            let due_times = [core_due_ms, exit_due_ms, servers_due_ms, upgrade_due_ms];
+            let due_times = [
+                core_due_ms,
+                exit_due_ms,
+                servers_due_ms,
+                reaper_due_ms,
+                upgrade_due_ms,
+            ];
             let next_due_ms = due_times.into_iter().flatten().min();
             self.set_timer(next_due_ms)
                 .map_err(KeeperError::system("set a timer"))?;
@@ -147,6 +154,18 @@ impl<'a> MainLoop<'a> {
         }
 
         self.shared.wake_servers();
+        None
+    }
+
+    /// Wakes a supervisor if the reaper's next round is due; otherwise returns the time of that round.
+    fn wake_reaper_if_due(&self, table: &mut ProcessTable, now_ms: u64) -> Option<u64> {
+        let due_ms = table.reaper_due_ms?;
+        if due_ms > now_ms {
+            return Some(due_ms);
+        }
+
+        table.reaper_due_ms = None;
+        self.shared.wake_supervisor();
         None
     }
 
@@ -282,8 +301,8 @@ impl<'a> MainLoop<'a> {
             .collect();
         drop(table);
 
-        self.shared
-            .report_ends(finished, |orders| self.shared.wake_spawners(orders));
+        self.shared.report_ends(finished);
+        self.shared.offer_orders(self.shared.lock());
     }
 
     /// The newest connection is the agent; what an older one sent but was not read is lost, as it would be had
@@ -331,10 +350,7 @@ impl<'a> MainLoop<'a> {
                     table.handle_agent_message(message, now);
                 }
             }
-            let orders = table.core.orders();
-            drop(table);
-
-            self.shared.wake_spawners(orders);
+            self.shared.offer_orders(table);
         }
     }
 

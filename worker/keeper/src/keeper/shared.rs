@@ -30,6 +30,7 @@ use crate::{
     stdio::streams::Streams,
     system::{
         clock::now,
+        process,
         task_tag::{TagAllocator, TaskTag},
     },
     table::{EndedTask, EndingTask, ProcessTable},
@@ -47,10 +48,6 @@ pub(crate) struct Shared {
     pub sandboxes: Sandboxes,
     /// `None` where the keeper may not create cgroups.
     pub cgroups: Option<Arc<Cgroups>>,
-    /// A spawning thread has something to do.
-    pub ordered: Condvar,
-    /// A spawn has finished and its result is in the table; the reaping thread waits for this.
-    pub entered: Condvar,
     /// A fork server has made a process, or won't.
     pub forked: Condvar,
     /// A process whose memory is to be watched may be there.
@@ -94,8 +91,6 @@ impl Shared {
             tags: TagAllocator::new(),
             sandboxes: Sandboxes::default(),
             cgroups,
-            ordered: Condvar::new(),
-            entered: Condvar::new(),
             forked: Condvar::new(),
             to_watch: Condvar::new(),
             wake,
@@ -112,12 +107,29 @@ impl Shared {
         self.table.lock().expect("a panic ends the process")
     }
 
-    /// Makes as many spawning threads look at the table as have something to do.
-    pub fn wake_spawners(&self, orders: usize) {
-        match orders {
-            0 => {}
-            1 => self.ordered.notify_one(),
-            _ => self.ordered.notify_all(),
+    /// Makes one supervisor look at the keeper's children and at the table.
+    pub fn wake_supervisor(&self) {
+        process::raise_child_signal();
+    }
+
+    /// Unlocks the table, and wakes a supervisor if orders wait.
+    pub fn offer_orders(&self, table: MutexGuard<'_, ProcessTable>) {
+        let has_orders = table.core.orders() > 0;
+        drop(table);
+
+        if has_orders {
+            self.wake_supervisor();
+        }
+    }
+
+    /// Ends a spawn and unlocks the table. Wakes a supervisor if the reaper has had to leave a child for later.
+    pub fn end_spawn(&self, mut table: MutexGuard<'_, ProcessTable>, number: u64) {
+        table.end_spawn(number);
+        let is_awaited = std::mem::take(&mut table.reaper_awaits_spawn);
+        drop(table);
+
+        if is_awaited {
+            self.wake_supervisor();
         }
     }
 
@@ -157,8 +169,8 @@ impl Shared {
             .map_err(|error| io::Error::new(error.kind(), format!("can't set its limits: {error}")))
     }
 
-    /// Reports the ends of tasks whose processes are gone, and calls `start_orders` with the number of orders that wait then.
-    pub fn report_ends(&self, tasks: Vec<EndingTask>, start_orders: impl FnOnce(usize)) {
+    /// Reports the ends of tasks whose processes are gone. The caller must start or offer the orders that wait then.
+    pub fn report_ends(&self, tasks: Vec<EndingTask>) {
         let ended: Vec<EndedTask> = tasks
             .into_iter()
             .map(|task| task.release(&self.streams, &self.sandboxes))
@@ -173,11 +185,8 @@ impl Shared {
         for task in ended {
             table.ended(task, now);
         }
-        let orders = table.core.orders();
         drop(table);
 
-        // Spawning comes first: a processor without a task is worse than an end that is told a little later.
-        start_orders(orders);
         if report_can_wait {
             self.wake_soon()
         } else {

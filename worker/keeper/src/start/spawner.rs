@@ -1,4 +1,4 @@
-//! Makes the processes of tasks. A thread sleeps while its new process loads a program, so there are a few spawning threads.
+//! Makes the processes of tasks, on the thread of a supervisor. That thread sleeps while the new process loads its program.
 //!
 //! A sandboxed process is made by the thread of its sandbox, and no other thread waits for that: each wake-up of a thread costs
 //! a few percent of a tiny task.
@@ -24,7 +24,7 @@ use crate::{
         spawn::{ChildFiles, Spawned, Stack},
     },
     stdio::{input::Input, streams::Written},
-    system::{clock::now, process, signals, usage::Usage},
+    system::{clock::now, process, usage::Usage},
     table::{ProcessTable, RunningProcess, SpawnRequest, SpawnResult},
 };
 
@@ -36,67 +36,11 @@ struct PreparedTask {
     forked: Option<AssignedSpare>,
 }
 
-/// Works for as long as the keeper lives: the processes made here die with this very thread.
-pub(crate) fn run(shared: &Arc<Shared>, mut stack: Stack) -> ! {
-    signals::block_all();
-
-    let mut table = shared.lock();
-    loop {
-        if let Some(result) = table.handed_back.pop() {
-            record(shared, table, result, None);
-            table = shared.lock();
-        } else if let Some(request) = table.next_order(now()) {
-            drop(table);
-            start_task(shared, Some(&mut stack), request);
-            table = shared.lock();
-        } else {
-            if table.has_unsent() {
-                shared.wake_soon();
-            }
-            table = shared
-                .ordered
-                .wait(table)
-                .expect("a panic ends the process");
-        }
-    }
-}
-
-/// Starts the first waiting order on this thread if that involves no waiting, and wakes spawning threads for the others.
-/// The caller must block all signals.
-pub(crate) fn dispatch(shared: &Arc<Shared>) {
-    let mut table = shared.lock();
-    let first = table.core.peek_order();
-    let quick_request = if first.is_some_and(|spawn| starts_without_waiting(shared, spawn)) {
-        table.next_order(now())
-    } else {
-        None
-    };
-    let other_orders = table.core.orders();
-    drop(table);
-
-    if let Some(request) = quick_request {
-        start_task(shared, None, request);
-    }
-    shared.wake_spawners(other_orders);
-}
-
-/// Whether an idle sandbox can take the order as it is: without a fork server, a new cgroup or a user namespace.
-fn starts_without_waiting(shared: &Shared, spawn: &Spawn) -> bool {
-    if !spawn.fork_server.is_empty() || Limits::of(spawn).need_new_group() {
-        return false;
-    }
-    let Some(isolation) = &spawn.isolation else {
-        return false;
-    };
-    let Some(sandbox) = &isolation.sandbox else {
-        return false;
-    };
-    isolation.alias.is_none() && shared.sandboxes.has_idle(sandbox)
-}
-
-/// Gets a task its process: from a fork server, from the thread of its sandbox, or by a clone on this thread. Only the
-/// last needs `stack`.
-fn start_task(shared: &Arc<Shared>, stack: Option<&mut Stack>, request: SpawnRequest) {
+/// Gets a task its process: from a fork server, from the thread of its sandbox, or by a clone on this thread.
+///
+/// The caller must block all signals, outlive the process, and look for orders afterwards: a task that gets no process
+/// releases its successor.
+pub(crate) fn start_task(shared: &Arc<Shared>, stack: &mut Stack, request: SpawnRequest) {
     let SpawnRequest { key, spawn, number } = request;
     let PreparedTask {
         prepared,
@@ -135,7 +79,6 @@ fn start_task(shared: &Arc<Shared>, stack: Option<&mut Stack>, request: SpawnReq
     match &sandbox {
         Some(sandbox) => spawn_in_sandbox(shared, sandbox, make_result),
         None => {
-            let stack = stack.expect("only spawning threads take orders without a sandbox");
             let result = make_result(stack);
             record(shared, shared.lock(), result, None);
         }
@@ -168,7 +111,8 @@ fn spawn_in_sandbox(
             result.spawned.is_err() || table.core.signal(&result.key).is_some();
         if needs_other_thread {
             table.handed_back.push(result);
-            shared.wake_spawners(1);
+            drop(table);
+            shared.wake_supervisor();
         } else {
             record(&shared, table, result, None);
         }
@@ -237,7 +181,7 @@ fn confinement_error(error: io::Error) -> StartError {
 }
 
 /// Records the outcome of a spawn in the table, and unlocks it.
-fn record(
+pub(crate) fn record(
     shared: &Shared,
     mut table: MutexGuard<'_, ProcessTable>,
     result: SpawnResult,
@@ -280,18 +224,12 @@ fn record(
 fn give_up(shared: &Shared, key: Key, number: u64, error: StartError) {
     let mut table = shared.lock();
     table.decide(|core| core.not_made(key, error.end, error.detail, now()));
-
-    // The task that was ordered behind this one may start now.
-    shared.wake_spawners(table.core.orders());
     finish(shared, table, number);
 }
 
-/// Ends a spawn and unlocks the table. The reaper may be waiting for that, and the main thread has a message to send.
-fn finish(shared: &Shared, mut table: MutexGuard<'_, ProcessTable>, number: u64) {
-    table.end_spawn(number);
-    drop(table);
-
-    shared.entered.notify_all();
+/// Ends a spawn and unlocks the table. The main thread has a message to send then.
+fn finish(shared: &Shared, table: MutexGuard<'_, ProcessTable>, number: u64) {
+    shared.end_spawn(table, number);
     shared.wake_soon();
 }
 

@@ -1,6 +1,6 @@
 //! The system calls on processes that nothing safe wraps.
 
-use std::{io, mem, ptr, time::Duration};
+use std::{io, mem, ptr};
 
 use crate::system::usage::Usage;
 
@@ -47,24 +47,24 @@ pub(crate) fn stopped_child() -> Option<i32> {
     }
 }
 
-/// Waits until a child may have ended, or this time is over. `SIGCHLD` must be blocked in every thread.
+/// Waits until this thread has taken a `SIGCHLD`, which must be blocked in every thread.
 #[allow(unsafe_code)]
-pub(crate) fn await_child(patience: Option<Duration>) {
-    let time = patience.map(|time| libc::timespec {
-        tv_sec: time.as_secs() as libc::time_t,
-        tv_nsec: time.subsec_nanos().into(),
-    });
-    // SAFETY: the set is initialised by sigemptyset; a null pointer means no limit. An interruption is as good as a child.
+pub(crate) fn await_child_signal() {
+    // SAFETY: the set is initialised by sigemptyset, and the details of the signal are optional.
     unsafe {
         let mut child = mem::MaybeUninit::uninit();
         libc::sigemptyset(child.as_mut_ptr());
         libc::sigaddset(child.as_mut_ptr(), libc::SIGCHLD);
-        libc::sigtimedwait(
-            child.as_ptr(),
-            ptr::null_mut(),
-            time.as_ref().map_or(ptr::null(), ptr::from_ref),
-        );
+        // The call is interrupted when another thread takes the signal first.
+        while libc::sigwaitinfo(child.as_ptr(), ptr::null_mut()) != libc::SIGCHLD {}
     }
+}
+
+/// Ends one thread's [`await_child_signal`], or else the next one to begin.
+#[allow(unsafe_code)]
+pub(crate) fn raise_child_signal() {
+    // SAFETY: plain numbers. Every thread may signal its own process, whatever its user.
+    unsafe { libc::kill(libc::getpid(), libc::SIGCHLD) };
 }
 
 /// Whether this very thread is the parent of that process, or was made so by `CLONE_PARENT`.

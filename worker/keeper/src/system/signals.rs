@@ -17,7 +17,7 @@ static WAKE: AtomicI32 = AtomicI32::new(-1);
 static KEEPER: AtomicI32 = AtomicI32::new(0);
 
 /// Installs the handlers; `wake` is written to when the keeper is asked to end. Threads that are made later have
-/// `SIGCHLD` blocked, as this one has, so that [`crate::system::process::await_child`] gets it.
+/// `SIGCHLD` blocked, as this one has, so that [`crate::system::process::await_child_signal`] gets it.
 pub(crate) fn install(wake: impl AsFd) {
     WAKE.store(wake.as_fd().as_raw_fd(), Ordering::SeqCst);
     KEEPER.store(std::process::id() as i32, Ordering::SeqCst);

@@ -76,7 +76,7 @@ impl Drop for Dumpable {
 }
 
 /// Tests the method on a process made for the purpose, since no manual promises it. Under the table's lock, which keeps the
-/// reaping thread from killing that process as an orphan.
+/// reaper from killing that process as an orphan.
 pub(super) fn can_end_harmlessly() -> bool {
     let _dumpable = Dumpable::note();
     rustix::process::geteuid().is_root() && trial().is_ok()

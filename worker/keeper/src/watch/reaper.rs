@@ -1,4 +1,5 @@
-//! The reaping thread: reaps children, and ensures that no process of a task is left when its end is reported.
+//! The reaper: reaps children, and ensures that no process of a task is left when its end is reported. The supervisors
+//! take turns to run it, so it never waits for a child or for another thread's work.
 //!
 //! An *orphan* is a descendant that lost its parent and was reparented to the keeper's main thread, which spawns
 //! nothing itself. Its [`TaskTag`] identifies its task. It may live as long as the task's main process, or through the
@@ -6,21 +7,15 @@
 //! which a task created as a child of the keeper (`CLONE_PARENT`), and for orphans in a sandbox, which go to the
 //! sandbox's init.
 
-use std::{
-    collections::HashMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use crate::{
     isolation::sandbox::Tenant,
     keeper::shared::Shared,
-    start::spawner,
     system::{
         clock::boottime_ms,
         process,
         process_tree::{self, Orphans},
-        signals,
         task_tag::TaskTag,
     },
     table::{EndingTask, ProcessTable},
@@ -29,52 +24,38 @@ use crate::{
 /// The timeout for a task's killed processes to exit: a process may hang in the kernel.
 const EXIT_TIMEOUT_MS: u64 = 2_000;
 /// The polling interval while ended tasks still have processes.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MS: u64 = 20;
+/// The most children that are reaped in one round, so that a flood of orphans delays no end and no start.
+const MAX_REAPED: usize = 64;
 /// The most stopped children that are handled in one round.
 const MAX_STOPPED: usize = 1_024;
 /// The interval between searches for strays; long, because no task creates one by accident.
-const STRAY_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+const STRAY_SEARCH_INTERVAL_MS: u64 = 1_000;
 
-/// Reaps every child as it ends, for as long as the keeper lives.
-/// `adopted` are the tasks and inits from before an upgrade; all else from that time is killed.
-pub(crate) fn run(shared: &Arc<Shared>, adopted: Vec<i32>) -> ! {
-    signals::block_all();
-    let mut reaper = Reaper::new(shared);
-    reaper.orphans = reaper.orphans.except(adopted);
-    reaper.settle();
-
-    loop {
-        reaper.wake_stopped();
-
-        if let Some(pid) = process::ended_child() {
-            reaper.reap(pid);
-        } else if !reaper.leaving.is_empty() {
-            process::await_child(Some(POLL_INTERVAL));
-        } else {
-            process::await_child(reaper.time_until_stray_search());
-            if !reaper.is_stray_search_due() {
-                continue;
-            }
-        }
-
-        reaper.find_strays();
-        reaper.settle();
-    }
-}
-
-struct Reaper<'a> {
-    shared: &'a Arc<Shared>,
+/// The keeper's children that are not in the table, and the tasks that wait for them.
+pub(crate) struct Reaper {
+    shared: Arc<Shared>,
     orphans: Orphans,
     /// The orphans that were seen and not reaped yet.
     known: HashMap<i32, Orphan>,
+    /// Ended children that the table doesn't know yet, each with the number of the latest spawn when it was first seen.
+    unclaimed: HashMap<i32, u64>,
     /// Tasks whose main process has exited, and whose end is not reported yet.
     leaving: Vec<LeavingTask>,
     /// The keeper's own tag, shared by processes that belong to no task yet.
     untagged: Option<TaskTag>,
     /// The time of the next search for strays; set if a task has ended since the last search, or there are suspects.
-    strays_due: Option<Instant>,
+    strays_due_ms: Option<u64>,
     /// The number of the latest spawn that had begun when the suspects were found.
     suspected: u64,
+}
+
+/// The outcome of [`Reaper::reap`].
+#[derive(Debug, PartialEq, Eq)]
+enum Reaping {
+    Done,
+    /// A spawn under way may have made the child. Its end brings another round.
+    Postponed,
 }
 
 /// A task whose end waits for its other processes.
@@ -99,21 +80,33 @@ struct Orphan {
     killed: bool,
 }
 
-impl<'a> Reaper<'a> {
-    fn new(shared: &'a Arc<Shared>) -> Reaper<'a> {
+impl Reaper {
+    /// `adopted` are the tasks and inits from before an upgrade; all else from that time is killed.
+    pub fn new(shared: &Arc<Shared>, adopted: Vec<i32>) -> Reaper {
         Reaper {
-            shared,
-            orphans: Orphans::new(),
+            shared: Arc::clone(shared),
+            orphans: Orphans::new().except(adopted),
             known: HashMap::new(),
+            unclaimed: HashMap::new(),
             leaving: Vec::new(),
             untagged: TaskTag::of(std::process::id() as i32),
-            strays_due: None,
+            strays_due_ms: None,
             suspected: 0,
         }
     }
 
+    /// Reaps the children that have ended, and reports the tasks of which nothing is left. Whatever it leaves undone
+    /// wakes a supervisor later. The caller must look for orders afterwards.
+    pub fn run_round(&mut self) {
+        self.wake_stopped();
+        self.reap_ended();
+        self.find_strays();
+        self.settle();
+        self.schedule_round();
+    }
+
     /// Resumes children that were stopped before exec. Any process of the same user can stop them, which would block
-    /// the spawning thread.
+    /// the thread that makes them.
     fn wake_stopped(&mut self) {
         for pid in std::iter::from_fn(process::stopped_child).take(MAX_STOPPED) {
             let is_known = self.shared.lock().knows(pid);
@@ -123,24 +116,36 @@ impl<'a> Reaper<'a> {
         }
     }
 
+    fn reap_ended(&mut self) {
+        for _ in 0..MAX_REAPED {
+            let Some(pid) = process::ended_child() else {
+                return self.unclaimed.clear();
+            };
+            if self.reap(pid) == Reaping::Postponed {
+                return;
+            }
+            self.unclaimed.remove(&pid);
+        }
+
+        self.shared.wake_supervisor();
+    }
+
     /// Reaps a child that has ended. If it was a task's main process, that task is leaving from now on.
-    fn reap(&mut self, pid: i32) {
+    fn reap(&mut self, pid: i32) -> Reaping {
         let mut table = self.shared.lock();
         if !table.knows(pid) {
             let is_orphan = self.known.contains_key(&pid) || self.orphans.look().contains(&pid);
             if is_orphan {
                 drop(table);
-                return self.reap_orphan(pid);
+                self.reap_orphan(pid);
+                return Reaping::Done;
             }
 
-            // A child may exit before its spawning thread has entered it in the table.
-            let latest_spawn = table.latest_spawn();
-            while !table.knows(pid) && !table.has_finished_spawns(latest_spawn) {
-                table = self
-                    .shared
-                    .entered
-                    .wait(table)
-                    .expect("a panic ends the process");
+            // A child may exit before the thread that made it has entered it in the table.
+            let latest_spawn = *self.unclaimed.entry(pid).or_insert(table.latest_spawn());
+            if !table.has_finished_spawns(latest_spawn) {
+                table.reaper_awaits_spawn = true;
+                return Reaping::Postponed;
             }
         }
 
@@ -150,15 +155,17 @@ impl<'a> Reaper<'a> {
 
         let Some(task) = task else {
             // The child may have been a fork server or a spare.
-            return self.shared.wake_servers();
+            self.shared.wake_servers();
+            return Reaping::Done;
         };
         self.leaving.push(LeavingTask {
             task,
             deadline_ms: None,
         });
-        if self.strays_due.is_none() {
-            self.strays_due = Some(Instant::now() + STRAY_SEARCH_INTERVAL);
+        if self.strays_due_ms.is_none() {
+            self.strays_due_ms = Some(boottime_ms() + STRAY_SEARCH_INTERVAL_MS);
         }
+        Reaping::Done
     }
 
     /// Reaps an orphan, and adds its resource usage to its task.
@@ -203,8 +210,7 @@ impl<'a> Reaper<'a> {
         }
 
         if !ended.is_empty() {
-            self.shared
-                .report_ends(ended, |_| spawner::dispatch(self.shared));
+            self.shared.report_ends(ended);
         }
     }
 
@@ -328,25 +334,37 @@ impl<'a> Reaper<'a> {
         are_gone
     }
 
-    fn time_until_stray_search(&self) -> Option<Duration> {
-        Some(self.strays_due?.saturating_duration_since(Instant::now()))
-    }
+    /// Has the main thread wake a supervisor for the next poll or search. The calling thread can't keep that timer,
+    /// because it may block in a start.
+    fn schedule_round(&self) {
+        let poll_due_ms = (!self.leaving.is_empty()).then(|| boottime_ms() + POLL_INTERVAL_MS);
+        let Some(due_ms) = poll_due_ms.or(self.strays_due_ms) else {
+            return;
+        };
 
-    fn is_stray_search_due(&self) -> bool {
-        self.strays_due.is_some_and(|due| Instant::now() >= due)
+        let mut table = self.shared.lock();
+        if table.reaper_due_ms.is_some_and(|set_ms| set_ms <= due_ms) {
+            return;
+        }
+        table.reaper_due_ms = Some(due_ms);
+        drop(table);
+
+        self.shared.wake();
     }
 
     /// Periodically records strays: children that are unknown to the table in two searches in a row.
     fn find_strays(&mut self) {
-        if !self.is_stray_search_due() {
+        let now_ms = boottime_ms();
+        if self.strays_due_ms.is_none_or(|due_ms| now_ms < due_ms) {
             return;
         }
 
-        let next_search = Instant::now() + STRAY_SEARCH_INTERVAL;
-        let mut table = self.shared.lock();
+        let next_search_ms = now_ms + STRAY_SEARCH_INTERVAL_MS;
+        let shared = Arc::clone(&self.shared);
+        let mut table = shared.lock();
         if !table.has_finished_spawns(self.suspected) {
             // A spawn that was under way at the last search is not in the table yet.
-            self.strays_due = Some(next_search);
+            self.strays_due_ms = Some(next_search_ms);
             return;
         }
 
@@ -354,10 +372,10 @@ impl<'a> Reaper<'a> {
         self.find_suspects(&mut table);
 
         self.suspected = table.latest_spawn();
-        self.strays_due = if table.suspects.is_empty() {
+        self.strays_due_ms = if table.suspects.is_empty() {
             None
         } else {
-            Some(next_search)
+            Some(next_search_ms)
         };
     }
 
@@ -410,7 +428,7 @@ mod tests {
         let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
         let (mut child, pid, tag) = tagged(&shared);
         let latest_spawn = shared.lock().begin_spawn();
-        let mut reaper = Reaper::new(&shared);
+        let mut reaper = Reaper::new(&shared, Vec::new());
         reaper.known.insert(
             pid,
             Orphan {
@@ -430,13 +448,34 @@ mod tests {
     }
 
     #[test]
+    fn an_unknown_child_is_left_only_for_the_spawns_that_may_have_made_it() {
+        let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
+        let making = shared.lock().begin_spawn();
+        let (mut child, pid, _) = tagged(&shared);
+        let mut reaper = Reaper::new(&shared, Vec::new());
+        // A test may run on the main thread, whose children count as orphans.
+        reaper.orphans = Orphans::new().except(vec![pid]);
+
+        assert_eq!(reaper.reap(pid), Reaping::Postponed);
+        assert!(shared.lock().reaper_awaits_spawn);
+
+        shared.lock().begin_spawn();
+        shared.end_spawn(shared.lock(), making);
+        assert!(!shared.lock().reaper_awaits_spawn);
+        assert_eq!(reaper.reap(pid), Reaping::Done);
+
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+
+    #[test]
     fn a_stray_is_found_while_other_processes_are_made_all_the_time() {
         let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
         let mut making = shared.lock().begin_spawn();
         let (mut child, pid, _) = tagged(&shared);
-        let mut reaper = Reaper::new(&shared);
+        let mut reaper = Reaper::new(&shared, Vec::new());
         for found in [false, true] {
-            reaper.strays_due = Some(Instant::now());
+            reaper.strays_due_ms = Some(0);
             reaper.find_strays();
             assert_eq!(reaper.known.contains_key(&pid), found);
             let next = shared.lock().begin_spawn();

@@ -1,6 +1,10 @@
 //! Orders ahead, as agents see them: a process that waits for the end of another.
 
-use std::{collections::BTreeMap, fs};
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::{fd::AsRawFd, unix::fs::PermissionsExt},
+};
 
 use worker_keeper::{
     boottime_ms,
@@ -81,6 +85,49 @@ fn a_thousand_processes_run_one_after_the_other() {
             (heard(&mut keeper), heard(&mut keeper)),
             (format!("+{job}"), format!("-{job}"))
         );
+    }
+}
+
+#[test]
+fn a_task_is_reaped_while_every_start_is_blocked() {
+    /// More than a keeper starts at once.
+    const BLOCKED: u64 = 10;
+    const F_SETSIG: i32 = 10;
+
+    let mut keeper = Keeper::start();
+    keeper.spawn_sleeping(1);
+
+    // Loading a program waits while another process has a write lease on it. The holder ignores SIGURG.
+    let program = keeper.directory().join("leased");
+    fs::write(&program, "#!/bin/sh\n").unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    let leased = fs::File::open(&program).unwrap();
+    // SAFETY: an open descriptor, and plain numbers.
+    #[allow(unsafe_code)]
+    let control =
+        |command: i32, argument: i32| unsafe { libc::fcntl(leased.as_raw_fd(), command, argument) };
+    assert_eq!(control(F_SETSIG, libc::SIGURG), 0);
+    until("the lease is granted", || {
+        control(libc::F_SETLEASE, libc::F_WRLCK) == 0
+    });
+
+    let argv = [program.to_str().unwrap()];
+    let orders: Vec<Message> = (2..2 + BLOCKED)
+        .map(|job| Message::Spawn(spawn(&keeper, job, &argv)))
+        .collect();
+    keeper.send(orders);
+    until("a start waits for the lease", || {
+        control(libc::F_GETLEASE, 0) != libc::F_WRLCK
+    });
+
+    keeper.send([stop(1)]);
+    assert_eq!(heard(&mut keeper), "-1");
+
+    assert_eq!(control(libc::F_SETLEASE, libc::F_UNLCK), 0);
+    let messages: Vec<String> = (0..2 * BLOCKED).map(|_| heard(&mut keeper)).collect();
+    for job in 2..2 + BLOCKED {
+        assert!(messages.contains(&format!("+{job}")), "{messages:?}");
+        assert!(messages.contains(&format!("-{job}")), "{messages:?}");
     }
 }
 

@@ -206,7 +206,7 @@ impl Sandbox {
             && self.traces.as_ref().is_some_and(Traces::are_absent)
     }
 
-    /// Removes the sandbox, in a process that has no reaping thread.
+    /// Removes the sandbox, in a process that has no reaper.
     pub(super) fn reap(self) {
         self.init.reap();
     }
