@@ -75,6 +75,7 @@ enum Verb {
     /// Submit a job, stream its output and exit with its exit code
     Run(Box<run::Args>),
     /// List jobs
+    #[command(aliases = ["list", "ps"])]
     Ls(ls::Args),
     /// Show jobs and tasks
     Show(show::Args),
@@ -225,7 +226,9 @@ pub fn main() -> ExitCode {
     let mut json = is_json(cli.globals.output);
     ExitCode::from(
         block_on(dispatch(cli, &mut json)).unwrap_or_else(|failure| {
-            failure.report(json, &failure::usage::verb_of(&command, &words).0);
+            let (verb, _) = failure::usage::verb_of(&command, &words);
+            let failure = failure::usage::explain_script(failure, &verb, &words);
+            failure.report(json, &verb);
             failure.exit_code()
         }),
     )

@@ -53,7 +53,7 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
     /// Include finished jobs and other users' jobs
-    #[arg(long)]
+    #[arg(short, long)]
     all: bool,
     /// With --cost, show totals by `owner`, `queue` or `label:KEY` instead of jobs
     #[arg(long, value_name = "WHAT", value_parser = sums::GroupBy::parse, requires = "cost", conflicts_with_all = ["limit", "watch"])]

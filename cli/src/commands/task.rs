@@ -67,6 +67,9 @@ pub struct Exec {
     /// Use pipes instead of a terminal
     #[arg(short = 'T', long, conflicts_with = "tty")]
     no_tty: bool,
+    /// Has no effect, because standard input is always passed on; for `-it`, as in Docker and kubectl
+    #[arg(short = 'i', long = "interactive", alias = "stdin", hide = true)]
+    _interactive: bool,
     /// Program and arguments [default: bash, or sh]
     #[arg(last = true)]
     command: Vec<OsString>,

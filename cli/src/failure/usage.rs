@@ -1,11 +1,15 @@
 //! Usage errors as a one-line message and a one-line hint.
 
+mod spellings;
+
 use std::error::Error;
 
 use clap::{
     Command,
     error::{ContextKind, ContextValue, ErrorKind},
 };
+
+use super::Failure;
 
 /// Verbs that are never suggested for a typo, because they can't be undone.
 const DESTRUCTIVE_VERBS: [&str; 6] = ["reset", "delete", "kill", "lose", "remove", "rm"];
@@ -66,9 +70,10 @@ fn without_secret(error: &clap::Error) -> String {
     }
 }
 
-/// Like [`of`], with the verb's `--help` as the fallback hint.
+/// Like [`of`], with our spelling for that of another scheduler, and the verb's `--help` as the fallback hint.
 pub fn with_help(error: &clap::Error, command: &Command, arguments: &[String]) -> (String, String) {
     let (path, at) = verb_of(command, arguments);
+    let advice = spellings::for_error(error, command, arguments);
     if matches!(
         error.kind(),
         ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
@@ -78,23 +83,24 @@ pub fn with_help(error: &clap::Error, command: &Command, arguments: &[String]) -
             .filter(|verb| !verb.is_hide_set())
             .map(Command::get_name)
             .collect();
-        return (
-            format!("`{path}` needs a subcommand"),
-            format!("expected one of: {}", known.join(", ")),
-        );
+        let mut hint = format!("expected one of: {}", known.join(", "));
+        if let Some(advice) = advice {
+            hint = format!("{hint}; {advice}");
+        }
+        return (format!("`{path}` needs a subcommand"), hint);
     }
     let (message, hint) = of(error);
-    let hint = if hint.is_empty() {
-        format!("see `{path} --help`")
-    } else {
-        hint
+    let hint = match advice {
+        Some(advice) => advice.to_owned(),
+        None if hint.is_empty() => format!("see `{path} --help`"),
+        None => hint,
     };
     let lacks_separator = at
         .get_positionals()
         .any(|one| one.is_last_set() && !one.is_hide_set())
         && !arguments.iter().any(|word| word == "--");
     let hint = match error.get(ContextKind::InvalidSubcommand) {
-        Some(ContextValue::String(verb)) if is_verb_of_job(at, verb) => {
+        Some(ContextValue::String(verb)) if advice.is_none() && is_verb_of_job(at, verb) => {
             format!("did you mean `job {verb}`?")
         }
         _ if error.kind() == ErrorKind::UnknownArgument && lacks_separator => {
@@ -103,6 +109,16 @@ pub fn with_help(error: &clap::Error, command: &Command, arguments: &[String]) -
         _ => hint,
     };
     (message, hint)
+}
+
+/// Extends the hint for an unreadable script whose name follows a flag that takes a value in other schedulers.
+pub fn explain_script(failure: Failure, verb: &str, arguments: &[String]) -> Failure {
+    let Some(advice) = spellings::for_script(&failure.to_string(), verb, arguments) else {
+        return failure;
+    };
+
+    let hint = format!("{advice}; {}", failure.hint_text());
+    failure.hint(hint)
 }
 
 /// Whether `job VERB` can be suggested. Only the most common of these verbs also work without `job`.

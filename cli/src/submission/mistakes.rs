@@ -52,6 +52,12 @@ pub fn job_file_without_flag(script: Option<&Script>, command: &[String]) -> Opt
         None => (command.first()?.clone(), false),
     };
 
+    if file.ends_with(".yaml") || file.ends_with(".yml") {
+        return Some(format!(
+            "warning: `{file}` is run as a program; job files are TOML, and are submitted with `millgrid submit -f JOB.toml`"
+        ));
+    }
+
     (is_job_file || file.ends_with(".toml")).then(|| {
         format!(
             "warning: `{file}` looks like a job file, but is run as a program; to submit its jobs, use `millgrid submit -f {file}`"

@@ -80,7 +80,7 @@ job_options! {
     #[schemars(rename = "shared", description = "")]
     pub struct Options {
         /// Job name; it doesn't have to be unique [default: the program's name]
-        #[arg(long, env = "MILLGRID_SUBMIT_NAME", hide_env = true, help_heading = "Job")]
+        #[arg(long, alias = "job-name", env = "MILLGRID_SUBMIT_NAME", hide_env = true, help_heading = "Job")]
         #[serde(skip)]
         name: Option<String> => name,
         /// Queue to submit the job to
@@ -129,7 +129,7 @@ job_options! {
         #[schemars(description = "The seats of each license that a task holds while it runs")]
         license: Vec<(String, u32)> => licenses,
         /// Run on N workers that start together, at most 256; resources are per node
-        #[arg(long, env = "MILLGRID_SUBMIT_NODES", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::NODES)), help_heading = "Multi-node jobs")]
+        #[arg(long, alias = "num-nodes", env = "MILLGRID_SUBMIT_NODES", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::NODES)), help_heading = "Multi-node jobs")]
         #[serde(with = "One::<Whole<1, { limits::NODES as i64 }>>")]
         nodes: Option<u32> => nodes,
         /// Processes per node, for torchrun, mpirun and srun [default: one per GPU, or 1]
@@ -176,7 +176,7 @@ job_options! {
         #[serde(rename = "inputs", with = "Table::<FileSource>")]
         #[schemars(description = "Maps a path in the task's directory to its source: `s3://bucket/key`, `job:41/PATH`, `rows:41`, `https://HOST/PATH#sha256=HEX` or a local file or directory")]
         input: Vec<StagedInput>,
-        /// Keep matching files when the task succeeds: in the grid's place for results, or with =s3://bucket/prefix/ in your own; may be repeated
+        /// Keep the files that match this pattern when the task succeeds, for `millgrid fetch`; with =s3://bucket/prefix/, store them there; may be repeated
         #[arg(long, env = "MILLGRID_SUBMIT_OUT", hide_env = true, value_parser = staging::output, value_name = "GLOB[=PREFIX]", help_heading = "Inputs and outputs")]
         #[serde(rename = "outputs", with = "Table::<OneOrMore<Destination>>")]
         #[schemars(description = "Maps a glob to `true` for the grid's place for results, or to the S3 prefix that receives the matching files")]
@@ -332,7 +332,7 @@ job_options! {
         #[serde(with = "One::<Cpus>")]
         cpus: Option<u64>,
         /// Memory per task, e.g. 8G [default: not reserved]
-        #[arg(long, env = "MILLGRID_SUBMIT_MEM", hide_env = true, value_parser = resources::mib, value_name = "SIZE", allow_hyphen_values = true, help_heading = "Resources")]
+        #[arg(long, alias = "memory", env = "MILLGRID_SUBMIT_MEM", hide_env = true, value_parser = resources::mib, value_name = "SIZE", allow_hyphen_values = true, help_heading = "Resources")]
         #[serde(with = "One::<Mebibytes>")]
         mem: Option<u64>,
         /// GPUs per task
