@@ -12,6 +12,7 @@ pub mod cp;
 pub mod doctor;
 pub mod explain;
 pub mod folders;
+pub mod help;
 pub mod job;
 pub mod license;
 pub mod login;

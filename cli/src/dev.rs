@@ -35,7 +35,8 @@ use crate::{connection::context::DevGrid, grammar::role::Role};
 #[derive(Debug, Clone, ClapArgs)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(before_help = "Examples:
-  millgrid dev --detach --workers 2 --worker-cpus 1
+  millgrid dev                                      # runs until Ctrl-C
+  millgrid dev --detach --workers 2 --worker-cpus 1 # runs in the background
   millgrid dev status
   millgrid dev env --user bob --role submitter      # a second user to try it with
   millgrid dev kill leader                          # the others go on
@@ -83,7 +84,7 @@ struct StartArgs {
     /// Let jobs with an image mount this directory, read-only unless it ends in :rw; may be repeated
     #[arg(long, value_name = "NAME=PATH[:rw]", value_parser = settings::parse_mount)]
     mount: Vec<String>,
-    /// Return once there is a leader and all workers have joined; `dev down` stops the grid
+    /// Run in the background, and return once the grid is ready; `millgrid dev down` stops it
     #[arg(long)]
     detach: bool,
 }

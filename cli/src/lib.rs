@@ -37,13 +37,14 @@ use tracing_subscriber::EnvFilter;
 
 use crate::{
     commands::{
-        cancel, cluster, completions, cp, doctor, explain, job, license, login, logs, ls, man,
-        pool, queue, retry, role, run, schema, secret, show, submit, support, token, version, wait,
-        worker,
+        cancel, cluster, completions, cp, doctor, explain, help, job, license, login, logs, ls,
+        man, pool, queue, retry, role, run, schema, secret, show, submit, support, token, version,
+        wait, worker,
     },
     connection::{context::Context, globals::Globals},
     failure::Failure,
-    view::output::is_json,
+    terminal::tell,
+    view::output::{self, is_json},
 };
 
 /// Run batch jobs on a grid of EC2 instances or your own machines
@@ -56,10 +57,12 @@ use crate::{
     disable_help_subcommand = true,
     max_term_width = 120,
     before_help = "Examples:
-  millgrid dev                                         # start a local grid
-  millgrid run -- echo hello                           # run a command and stream its output
-  millgrid submit --array 0-99 -- ./sim {index}        # submit an array job and print its ID
-  millgrid ls   millgrid explain 42   millgrid logs -f 42"
+  millgrid dev --detach                # start a grid on this machine
+  millgrid submit --ship . --sweep k=1..9 --out out.txt -- python3 fit.py {k}
+  millgrid explain 42                  # find out why tasks of job 42 failed
+  millgrid retry 42 --failed --ship .  # run those again with your fixed code
+  millgrid fetch 42 --to results       # download each task's out.txt
+  millgrid dev down                    # stop the grid"
 )]
 struct Cli {
     #[command(flatten)]
@@ -91,9 +94,9 @@ enum Verb {
     Wait(wait::Args),
     /// Cancel jobs or tasks
     Cancel(cancel::Args),
-    /// Run finished tasks again
+    /// Run finished tasks again, with new code or resources if needed; all of a job's tasks unless you select some
     Retry(retry::Args),
-    /// Download a job's results; the same as `job fetch`
+    /// Download the files that a job kept with `--out`, one directory per task of an array; the same as `job fetch`
     #[command(before_help = "Examples:
   millgrid fetch 42 --to results
   millgrid fetch 42 --to results --replace    # delete what earlier fetches wrote there
@@ -196,7 +199,11 @@ pub fn main() -> ExitCode {
     {
         return code;
     }
-    let mut command = Cli::command();
+    let words: Vec<String> = arguments
+        .iter()
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect();
+    let mut command = help::prepare(Cli::command(), &words);
     let parsed = command
         .try_get_matches_from_mut(&arguments)
         .and_then(|matches| {
@@ -207,10 +214,6 @@ pub fn main() -> ExitCode {
             cli.globals.flags = flags.map(ToString::to_string).collect();
             Ok(cli)
         });
-    let words: Vec<String> = arguments
-        .iter()
-        .map(|word| word.to_string_lossy().into_owned())
-        .collect();
     let mut cli = match parsed {
         Ok(cli) => cli,
         Err(error) => return report_usage(&error, &command, &words),
@@ -350,7 +353,7 @@ async fn renew_certificate(context: &Context) {
     context.renew().await;
 }
 
-/// Help goes to stdout; a mistake becomes one line and a hint.
+/// Help goes to stdout; a mistake becomes one line and a hint, or the overview if no command is named.
 fn report_usage(error: &clap::Error, command: &clap::Command, words: &[String]) -> ExitCode {
     if matches!(
         error.kind(),
@@ -362,7 +365,16 @@ fn report_usage(error: &clap::Error, command: &clap::Command, words: &[String]) 
     }
     let (message, hint) = failure::usage::with_help(error, command, words);
     let failure = Failure::usage("", message).hint(hint);
-    failure.report(failure::usage::asks_for_json(words), command.get_name());
+    let json = failure::usage::asks_for_json(words);
+    let overview = help::overview(command).to_string();
+
+    match words.get(1..) {
+        Some([]) if !json => overview.lines().for_each(|line| tell!("{line}")),
+        Some([word]) if word == "help" && !json => {
+            let _ = output::lines(overview.lines());
+        }
+        _ => failure.report(json, command.get_name()),
+    }
     ExitCode::from(failure.exit_code())
 }
 

@@ -36,7 +36,8 @@ def flags(program: Path, *words: str) -> Iterator[str]:
     yield scope
     # A wide terminal keeps lists of values on one line.
     variables = {**environment("/nonexistent"), "COLUMNS": "10000"}
-    text = subprocess.check_output([program, *words, "--help"], text=True, env=variables, timeout=60)
+    # Without `--all`, `millgrid --help` is only an overview. Other commands and older releases ignore it.
+    text = subprocess.check_output([program, *words, "--help", "--all"], text=True, env=variables, timeout=60)
     heading, flag = "", ""
     for line in text.partition("Usage:")[2].splitlines():
         if line[:1].strip():

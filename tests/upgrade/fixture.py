@@ -49,7 +49,7 @@ def fill(grid: Grid) -> dict[str, Any]:
     for job in twins:
         expect(f"job {job}", grid.wait_for(job)["state"], "succeeded")
     outputs = [grid.output(job) for job in twins]
-    verbs = grid.run("--help").split()
+    verbs = grid.run("--help", "--all").split()
     # The history, the snapshot and the log each have a format of their own.
     features = Features(grid) if "schedule" in verbs else None
     rules_9 = Rules9(grid) if "budget" in verbs else None

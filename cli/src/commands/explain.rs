@@ -19,7 +19,7 @@ use crate::{
   millgrid explain 42                 # why it is waiting, or why it failed
   millgrid explain 42.7 -o json")]
 pub struct Args {
-    /// Jobs or tasks: 42, 42.7, last, or a name
+    /// Jobs or tasks: 42, 42.7 (task 7 of job 42), last (your newest job), or a name
     #[arg(required = true, value_name = "JOB")]
     selectors: Vec<Selector>,
 }

@@ -33,9 +33,9 @@ use crate::{
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
   millgrid retry 42 --failed          # run the failed tasks again
-  millgrid retry 42 --unfinished      # and the cancelled and skipped ones
-  millgrid retry 42.7 --mem 16G
-  millgrid retry 42 --failed --ship . # with the code as it is now
+  millgrid retry 42 --failed --ship . # with your code as it is now
+  millgrid retry 42.7 --mem 16G       # only task 7, with more memory
+  millgrid retry 42 --unfinished      # failed, cancelled and skipped tasks
   millgrid retry 42 --failed --time 2h --env DEBUG=1 --dependents
   millgrid retry 42 --ship . --dependents=all
   millgrid retry -l team=ml --failed --yes")]
@@ -75,7 +75,7 @@ pub struct Args {
     /// New time limit for each attempt, e.g. 2h
     #[arg(long, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true)]
     time: Option<Duration>,
-    /// Replace the job's project, and the requirements or conda file in it, with this directory (owner only)
+    /// Upload this directory in place of the code that the job shipped, including its requirements or conda file (owner only)
     #[arg(long, value_name = "DIR")]
     ship: Option<PathBuf>,
     /// New image to run in (owner only)

@@ -31,8 +31,8 @@ use crate::{
     before_help = "Examples:
   millgrid run -- uname -a
   millgrid run --cpus 4 --mem 8G -- ./solve
-  millgrid run -- sort < names.txt
   millgrid run --out '*.txt' --fetch results -- sh -c 'date > now.txt'
+  millgrid run -- sort < names.txt
   millgrid run --array 0-9 -- echo {index}"
 )]
 pub struct Args {

@@ -38,9 +38,10 @@ const STDIN_WARNING: &str =
     next_help_heading = "Job",
     override_usage = "millgrid submit [OPTIONS] -- COMMAND...\n       millgrid submit [OPTIONS] SCRIPT|- [ARGUMENTS]...\n       millgrid submit [OPTIONS] -f JOB.toml [--set NAME=VALUE]...",
     before_help = "Examples:
-  millgrid submit -- python train.py --lr 0.1
-  millgrid submit --ship . --uv --out results/ -- python train.py
   millgrid submit --cpus 4 --mem 8G --time 1h --retries 3 script.sh
+  millgrid submit --ship . --uv --out results/ -- python train.py
+  millgrid submit --ship . --sweep k=1..9 --out out.txt -- python3 fit.py {k}
+  millgrid submit -- python train.py --lr 0.1
   millgrid submit --array 0-999%50 -- ./sim --seed {index}
   millgrid submit --each-line urls.txt -- ./get {line}
   millgrid submit --each-csv params.csv -- ./fit --lr {lr} --depth {depth}

@@ -53,7 +53,8 @@ class Help:
 def commands(programs: Programs, command: str) -> list[Help]:
     """Returns the help of a command, followed by that of all its subcommands."""
     program, *words = command.split()
-    own = parse(command, programs.run(program, *words, "--help"))
+    # Without `--all`, `millgrid --help` is only an overview. Other commands ignore it.
+    own = parse(command, programs.run(program, *words, "--help", "--all"))
     return [own, *(one for entry in own.subcommands for one in commands(programs, f"{command} {entry.syntax}"))]
 
 

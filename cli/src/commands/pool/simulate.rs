@@ -20,7 +20,7 @@ use crate::{
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
   millgrid pool simulate --trace jobs.csv --max 20 --cpus 4 --mem 16G --boot 90s --price 0.2
-  millgrid pool simulate --trace jobs.csv --pool cpu                   # with the current settings of pool `cpu`
+  millgrid pool simulate --trace jobs.csv --pool cpu  # with that pool's settings
   millgrid pool simulate --history 30d --pool cpu --max 80 --chart cpu.svg
   millgrid pool simulate --trace log.swf --max 100 --cpus 8 --spot-loss 5%
   millgrid pool simulate --trace jobs.csv --default-pools              # the pools of `millgrid aws up`

@@ -96,7 +96,7 @@ fn uses(grid: &Grid, round: usize) -> Vec<Vec<String>> {
 #[test]
 fn every_verb_works_at_a_follower_and_through_a_failover_with_one_notice_at_most() {
     let grid = start();
-    let help = grid.millgrid(["-h"]).ok().stdout;
+    let help = grid.millgrid(["--help", "--all"]).ok().stdout;
     let listed = help
         .lines()
         .skip_while(|line| *line != "Commands:")

@@ -172,7 +172,7 @@ fn start() -> Test {
 fn of_help(verb: &[&str]) -> Vec<String> {
     let help = bare("millgrid")
         .args(verb)
-        .arg("-h")
+        .args(["--help", "--all"])
         .env("COLUMNS", "120")
         .output()
         .unwrap()

@@ -1,0 +1,127 @@
+use clap::{Command, CommandFactory, error::ErrorKind};
+
+use super::{overview::GROUPS, prepare};
+use crate::Cli;
+
+const SCREEN_LINES: usize = 50;
+const SCREEN_COLUMNS: usize = 80;
+
+/// What a command line prints on a narrow terminal.
+fn screen(line: &str) -> String {
+    let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+    let command = prepare(Cli::command().term_width(SCREEN_COLUMNS), &words);
+
+    let error = command.try_get_matches_from(&words).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::DisplayHelp, "{line}: {error}");
+    error.to_string()
+}
+
+fn assert_fits(text: &str) {
+    assert!(text.lines().count() <= SCREEN_LINES, "too long:\n{text}");
+    for line in text.lines() {
+        assert!(line.chars().count() <= SCREEN_COLUMNS, "too wide: {line}");
+    }
+}
+
+fn visible(parent: &Command) -> impl Iterator<Item = &Command> {
+    parent.get_subcommands().filter(|one| !one.is_hide_set())
+}
+
+/// The full names of all commands below this one.
+fn paths(path: &str, parent: &Command) -> Vec<String> {
+    let mut found = Vec::new();
+    for command in visible(parent) {
+        let path = format!("{path} {}", command.get_name());
+        found.extend(paths(&path, command));
+        found.push(path);
+    }
+    found
+}
+
+#[test]
+fn every_command_is_in_exactly_one_group() {
+    let root = Cli::command();
+    let mut commands: Vec<&str> = visible(&root).map(Command::get_name).collect();
+    commands.sort_unstable();
+
+    let rows = GROUPS.iter().flat_map(|group| group.rows);
+    let mut grouped: Vec<&str> = rows.flat_map(|row| row.names.split(", ")).collect();
+    grouped.sort_unstable();
+
+    assert_eq!(grouped, commands, "update `GROUPS`");
+}
+
+#[test]
+fn the_overview_fits_a_screen_and_begins_with_daily_work() {
+    let text = screen("millgrid --help");
+
+    assert_fits(&text);
+    assert!(text.contains("\nDaily work:\n  submit  "), "{text}");
+    assert_eq!(screen("millgrid -h"), text);
+}
+
+#[test]
+fn the_whole_help_of_the_root_has_the_commands_and_the_global_options() {
+    let text = screen("millgrid --help --all");
+
+    assert!(text.contains("\nCommands:\n  submit  "), "{text}");
+    assert!(text.contains("--endpoint <URL,...>"), "{text}");
+}
+
+#[test]
+fn every_short_help_fits_a_screen() {
+    let root = Cli::command().term_width(SCREEN_COLUMNS);
+    let all = paths("millgrid", &root);
+    let mut root = prepare(root, &["-h".to_owned()]);
+
+    for path in all {
+        let words = path.split(' ').chain(["-h"]);
+        let text = root
+            .try_get_matches_from_mut(words)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            text.lines().count() <= SCREEN_LINES,
+            "`{path}` needs a summary, or a shorter one:\n{text}"
+        );
+    }
+}
+
+#[test]
+fn a_summary_has_three_examples_and_leads_to_the_whole_help() {
+    for name in ["submit", "run"] {
+        let short = screen(&format!("millgrid {name} -h"));
+        let examples = short.lines().filter(|line| line.starts_with("  millgrid "));
+
+        assert_fits(&short);
+        assert_eq!(examples.count(), 3, "{short}");
+        assert!(short.contains("--sweep <"), "{short}");
+        assert!(!short.contains("--shm-size"), "{short}");
+        assert!(short.contains(&format!("`millgrid {name} --help`")));
+
+        let whole = screen(&format!("millgrid {name} --help"));
+        assert!(whole.contains("--shm-size"), "{whole}");
+    }
+}
+
+#[test]
+#[cfg(all(feature = "aws", target_os = "linux"))]
+fn summaries_name_only_commands_and_options_that_exist() {
+    let root = Cli::command();
+    for summary in super::summary::SUMMARIES {
+        for path in summary.commands {
+            let command = path
+                .split(' ')
+                .fold(&root, |parent, name| parent.find_subcommand(name).unwrap());
+
+            for shown in summary.shown() {
+                let mut longs = command.get_arguments().filter_map(clap::Arg::get_long);
+                assert!(
+                    longs.any(|long| long == shown.long),
+                    "{path} --{}",
+                    shown.long
+                );
+            }
+        }
+    }
+}
