@@ -9,16 +9,6 @@ impl<T> Table<T> {
         self.waiting.len()
     }
 
-    /// The order that [`Table::next_order`] would return, unless the session has expired.
-    pub fn peek_order(&self) -> Option<&T> {
-        let process = self
-            .waiting
-            .iter()
-            .filter_map(|key| self.processes.get(key))
-            .find(|process| process.is_waiting())?;
-        Some(&process.order.what)
-    }
-
     /// The next process to make, answered by [`Table::made`] or [`Table::not_made`].
     pub fn next_order(&mut self, now: Now) -> Option<(Key, &mut T)> {
         let key = self.pop_startable(now)?;
