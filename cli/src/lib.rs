@@ -44,7 +44,7 @@ use crate::{
     connection::{context::Context, globals::Globals},
     failure::Failure,
     terminal::tell,
-    view::output::{self, is_json},
+    view::output::is_json,
 };
 
 /// Run batch jobs on a grid of EC2 instances or your own machines
@@ -199,11 +199,14 @@ pub fn main() -> ExitCode {
     {
         return code;
     }
+
+    let command = Cli::command();
+    let arguments = help::command_as_flag(&command, arguments);
     let words: Vec<String> = arguments
         .iter()
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
-    let mut command = help::prepare(Cli::command(), &words);
+    let mut command = help::prepare(command, &words);
     let parsed = command
         .try_get_matches_from_mut(&arguments)
         .and_then(|matches| {
@@ -366,14 +369,13 @@ fn report_usage(error: &clap::Error, command: &clap::Command, words: &[String]) 
     let (message, hint) = failure::usage::with_help(error, command, words);
     let failure = Failure::usage("", message).hint(hint);
     let json = failure::usage::asks_for_json(words);
-    let overview = help::overview(command).to_string();
 
-    match words.get(1..) {
-        Some([]) if !json => overview.lines().for_each(|line| tell!("{line}")),
-        Some([word]) if word == "help" && !json => {
-            let _ = output::lines(overview.lines());
+    if words.len() == 1 && !json {
+        for line in help::overview(command).to_string().lines() {
+            tell!("{line}");
         }
-        _ => failure.report(json, command.get_name()),
+    } else {
+        failure.report(json, command.get_name());
     }
     ExitCode::from(failure.exit_code())
 }
