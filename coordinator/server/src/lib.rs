@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  gRPC port: front ---- own core, or one relay to the leader ----.
-//!  peer port: relays of other fronts ------------------------> core thread <--> replica thread --> log thread
+//!  peer port: relays of other fronts ------------------------> core thread <--> replica task ----> log thread
 //!             messages of other replicas --------------------------------------^      |
 //!  HTTP port: health, metrics                                snapshot thread <-----------'
 //! ```

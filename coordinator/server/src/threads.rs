@@ -1,5 +1,5 @@
-//! The dedicated threads, which must never wait for the network: replica, log, core, snapshots, digests, the
-//! calendar and the history.
+//! The dedicated threads, which must never wait for the network: log, core, snapshots, digests, the calendar and the
+//! history. The replica is a task on the threads that connect the coordinators.
 
 pub(crate) mod activity;
 pub mod calendar;

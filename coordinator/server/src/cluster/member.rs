@@ -81,8 +81,9 @@ pub struct Member {
 impl Member {
     /// The member that owns the data directory; it starts at once when it was bootstrapped before.
     ///
-    /// `peer_runtime` carries Raft's messages and serves the peer port. It must serve no clients or workers: thousands of
-    /// them reconnect after a failover, and a heartbeat that waits behind their handshakes causes the next failover.
+    /// `peer_runtime` runs the replica, carries its messages and serves the peer port. It must serve no clients or
+    /// workers: thousands of them reconnect after a failover, and a heartbeat that waits behind their handshakes causes the
+    /// next failover.
     pub async fn open(
         config: Config,
         tls: Tls,

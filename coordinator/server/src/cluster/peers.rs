@@ -39,7 +39,7 @@ pub struct Membership {
     pub record: Member,
 }
 
-/// The other members, as the replica thread sees them. Sending never waits.
+/// The other members, as the replica sees them. Sending never waits.
 pub struct Peers {
     queues: BTreeMap<u64, Queue>,
     snapshots: snapshot::Sender,

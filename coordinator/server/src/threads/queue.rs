@@ -1,10 +1,12 @@
 //! A channel to a thread that sleeps between messages. The standard library's channels wake the receiver while still
 //! holding a lock that it needs, so on a busy processor each message costs several context switches. This channel wakes
-//! the receiver once, and only if it sleeps.
+//! the receiver once, and only if it sleeps. The receiver may also be an async task.
 
 use std::{
     collections::VecDeque,
+    future::poll_fn,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc::RecvTimeoutError},
+    task::{Poll, Waker},
     time::{Duration, Instant},
 };
 
@@ -42,6 +44,8 @@ struct State<T> {
     received: bool,
     /// Whether the receiver sleeps; the next sender then wakes it, once.
     asleep: bool,
+    /// The receiving task, while it waits; the next sender wakes it, once.
+    task: Option<Waker>,
     /// Senders that wait for room.
     waiting: usize,
 }
@@ -53,6 +57,7 @@ pub fn bounded<T>(limit: usize) -> (Sender<T>, Receiver<T>) {
         senders: 1,
         received: true,
         asleep: false,
+        task: None,
         waiting: 0,
     };
     let shared = Shared {
@@ -84,10 +89,25 @@ impl<T> Shared<T> {
 
     fn wake(&self, mut state: MutexGuard<'_, State<T>>) {
         let asleep = std::mem::take(&mut state.asleep);
+        let task = state.task.take();
         drop(state);
+
+        if let Some(task) = task {
+            task.wake();
+        }
         // Notifying costs a system call even without a waiter, so it is done only when needed.
         if asleep {
             self.filled.notify_one();
+        }
+    }
+
+    /// Unlocks the queue after a message was taken, and wakes a sender that waits for room.
+    fn made_room(&self, state: MutexGuard<'_, State<T>>) {
+        let has_waiting_sender = state.waiting > 0;
+        drop(state);
+
+        if has_waiting_sender {
+            self.emptied.notify_one();
         }
     }
 }
@@ -159,11 +179,7 @@ impl<T> Receiver<T> {
         let mut state = self.0.lock();
         loop {
             if let Some(message) = state.messages.pop_front() {
-                let waiting = state.waiting > 0;
-                drop(state);
-                if waiting {
-                    self.0.emptied.notify_one();
-                }
+                self.0.made_room(state);
                 return Ok(message);
             }
             if state.senders == 0 {
@@ -190,6 +206,29 @@ impl<T> Receiver<T> {
             };
             state.asleep = false;
         }
+    }
+
+    /// Awaits the next message; `None` if the queue is empty and no sender is left. Cancelling it loses no message.
+    pub async fn recv_async(&self) -> Option<T> {
+        poll_fn(|context| {
+            let mut state = self.0.lock();
+            if let Some(message) = state.messages.pop_front() {
+                self.0.made_room(state);
+                return Poll::Ready(Some(message));
+            }
+            if state.senders == 0 {
+                return Poll::Ready(None);
+            }
+
+            state.task = Some(context.waker().clone());
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Whether any message waits.
+    pub fn has_messages(&self) -> bool {
+        !self.0.lock().messages.is_empty()
     }
 
     /// The next message, if there is one already.
@@ -266,6 +305,19 @@ mod tests {
             (sender.send(2), sender.try_send(2)),
             (Err(DisconnectedError), Err(SendError::Gone))
         );
+    }
+
+    #[tokio::test]
+    async fn a_task_gets_all_messages_of_a_thread_and_then_the_end() {
+        let (sender, receiver) = bounded(1);
+        let sending = thread::spawn(move || (0..1_000).all(|number| sender.send(number).is_ok()));
+
+        for number in 0..1_000 {
+            assert_eq!(receiver.recv_async().await, Some(number));
+        }
+        assert_eq!(receiver.recv_async().await, None);
+        assert!(!receiver.has_messages());
+        assert_eq!(sending.join().ok(), Some(true));
     }
 
     #[test]

@@ -1,22 +1,27 @@
-//! The thread that owns the replica: ticks without drift, steps all waiting inputs, and passes on the outputs. It never
+//! The task that owns the replica: ticks without drift, steps all waiting inputs, and passes on the outputs. It never
 //! waits for the disk, the network or the core.
+//!
+//! The task runs on the runtime of the connections between coordinators, so that a message passes between a socket and
+//! the replica without waking another thread.
 
 use std::{
     collections::VecDeque,
     ops::ControlFlow,
-    sync::{
-        Arc, RwLock,
-        mpsc::{RecvTimeoutError, Sender},
-    },
-    thread::JoinHandle,
-    time::{Duration, Instant},
+    pin::pin,
+    sync::{Arc, RwLock, mpsc::Sender},
+    time::Duration,
 };
 
 use coordinator_core::Input as CoreInput;
 use replication::{
     Committed, Configuration, Input, Outputs, Replica, Role, SnapshotMetadata, Status,
 };
-use tokio::sync::watch;
+use tokio::{
+    runtime::Handle,
+    sync::watch,
+    task::yield_now,
+    time::{Instant, sleep},
+};
 use tracing::{error, info};
 
 use super::{
@@ -37,7 +42,7 @@ const MAX_QUEUED_INPUTS: usize = 65_536;
 /// The most messages that are handled before the outputs are passed on.
 const MAX_ROUND_MESSAGES: usize = 4_096;
 
-/// A message to the thread.
+/// A message to the task.
 pub enum Message {
     /// Step the replica with this input.
     Step(Input),
@@ -45,11 +50,11 @@ pub enum Message {
     Loaded(SnapshotMetadata),
     /// Run this function on the replica.
     Ask(Box<dyn FnOnce(&mut Replica) + Send>),
-    /// End the thread.
+    /// End the task.
     Stop,
 }
 
-/// The replica thread's dependencies.
+/// The task's dependencies.
 pub struct Parts {
     /// The replica itself.
     pub replica: Replica,
@@ -73,26 +78,24 @@ pub struct Parts {
     pub ending: Ending,
 }
 
-/// Creates the thread's inbox. It exists before the thread, whose parts need its sender.
+/// Creates the task's inbox. It exists before the task, whose parts need its sender.
 pub fn channel() -> (queue::Sender<Message>, Receiver<Message>) {
     queue::bounded(MAX_QUEUED_INPUTS)
 }
 
-/// Starts the thread. It ends at [`Message::Stop`].
-pub fn start(parts: Parts, inbox: Receiver<Message>) -> std::io::Result<JoinHandle<()>> {
-    super::spawn("replica", move || {
-        Thread {
-            parts,
-            loading: 0,
-            held: Vec::new(),
-            unreachable: VecDeque::new(),
-            lost: false,
-        }
-        .run(&inbox);
-    })
+/// Starts the task on `peer_runtime`. It ends at [`Message::Stop`].
+pub fn start(parts: Parts, inbox: Receiver<Message>, peer_runtime: &Handle) {
+    let task = Task {
+        parts,
+        loading: 0,
+        held: Vec::new(),
+        unreachable: VecDeque::new(),
+        lost: false,
+    };
+    peer_runtime.spawn(task.run(inbox));
 }
 
-struct Thread {
+struct Task {
     parts: Parts,
     /// The number of snapshots being loaded into the core; later committed entries wait for them.
     loading: usize,
@@ -104,29 +107,30 @@ struct Thread {
     lost: bool,
 }
 
-impl Thread {
-    /// Runs rounds until the thread is stopped or the disk has lost data. A round handles the waiting messages and a due
+impl Task {
+    /// Runs rounds until the task is stopped or the disk has lost data. A round handles the waiting messages and a due
     /// tick, and then passes on the replica's outputs.
-    fn run(mut self, inbox: &Receiver<Message>) {
-        let mut next_tick = Instant::now() + TICK;
+    async fn run(mut self, inbox: Receiver<Message>) {
+        let mut next_tick = pin!(sleep(TICK));
 
         loop {
-            let wait = next_tick.saturating_duration_since(Instant::now());
-            let received = inbox.recv(Some(wait));
+            let received = tokio::select! {
+                biased;
+                message = inbox.recv_async() => Some(message.unwrap_or(Message::Stop)),
+                () = &mut next_tick => None,
+            };
             self.poll_applied_index();
 
-            let flow = match received {
-                Ok(first) => self.handle_waiting(first, inbox),
-                Err(RecvTimeoutError::Timeout) => ControlFlow::Continue(()),
-                Err(RecvTimeoutError::Disconnected) => ControlFlow::Break(()),
-            };
-            if flow.is_break() {
+            if let Some(first) = received
+                && self.handle_waiting(first, &inbox).is_break()
+            {
                 return;
             }
 
             let now = Instant::now();
-            if now >= next_tick {
-                next_tick = tick_after(next_tick, now);
+            let due = next_tick.deadline();
+            if now >= due {
+                next_tick.as_mut().reset(tick_after(due, now));
                 self.step(Input::Tick);
                 self.publish_status();
             }
@@ -135,6 +139,11 @@ impl Thread {
                 return;
             }
             self.hand_out();
+
+            // The connections share this thread, and must send this round's messages even if inputs keep arriving.
+            if inbox.has_messages() {
+                yield_now().await;
+            }
         }
     }
 

@@ -258,7 +258,7 @@ pub(super) fn start(
     };
     let peers = Peers::new(sender, member.ending.clone(), member.peer_runtime.clone());
     let leads = leadership.subscribe();
-    threads.push(replica::start(
+    replica::start(
         replica::Parts {
             replica: consensus,
             core: Arc::clone(&inbox),
@@ -272,7 +272,8 @@ pub(super) fn start(
             ending: member.ending.clone(),
         },
         from_all,
-    )?);
+        &member.peer_runtime,
+    );
     let disk = Arc::new(Disk::default());
     if let Some(reserve) = directory.reserve() {
         tokio::spawn(disk::watch(
@@ -344,7 +345,7 @@ pub fn random() -> u64 {
 impl Running {
     /// Stops all threads and joins them, for callers whose process goes on, such as tests.
     pub fn stop(&self) {
-        // The send fails only if the thread has ended already.
+        // The send fails only if the replica has ended already. The log thread ends after it, so that is awaited too.
         let _ = self.replica.send(replica::Message::Stop);
         self.core.inbox().close();
         let threads =

@@ -9,7 +9,7 @@ use proto::{
     internal::{FetchSnapshotRequest, JoinRequest, JoinResponse, PeerMessage, SnapshotChunk},
 };
 use replication::{JoinState, MembershipError, SnapshotMetadata};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, task::spawn_blocking};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 use tracing::warn;
@@ -128,7 +128,7 @@ pub fn refused(unchanged: &MembershipError) -> Status {
 }
 
 /// The newest snapshot that counts the caller as a member; if there is none, one is made.
-pub(super) fn snapshot_for(
+pub(super) async fn snapshot_for(
     running: &Running,
     request: &FetchSnapshotRequest,
 ) -> Result<Chunks, Status> {
@@ -142,19 +142,24 @@ pub(super) fn snapshot_for(
             .as_ref()
             .is_some_and(|members| members.learners.contains(&id))
     };
+
+    // The lock is held during writes to the disk, and this thread runs the replica.
     let files = Arc::clone(&running.snapshots);
-    let newest = files
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .list()
-        .iter()
-        .rfind(counts)
-        .cloned();
+    let listing = spawn_blocking(move || {
+        let files = files.lock().unwrap_or_else(PoisonError::into_inner);
+        files.list().to_vec()
+    });
+    let stored = listing
+        .await
+        .map_err(|_| Status::internal("the reader ended"))?;
+
+    let newest = stored.iter().rfind(counts).cloned();
     let Some(metadata) = newest else {
         running.core.inbox().push(CoreInput::SnapshotWanted);
         return Err(Status::unavailable("the snapshot isn't made yet"));
     };
     let (sender, chunks) = mpsc::channel(4);
+    let files = Arc::clone(&running.snapshots);
     let cluster_id = running.cluster_id().to_owned();
     tokio::spawn(async move {
         let message = PeerMessage {

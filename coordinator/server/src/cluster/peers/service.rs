@@ -190,7 +190,9 @@ impl PeerService for PeerListener {
         let running = self.member.running()?;
         let identity = identity(request.extensions())?;
         running.check_disk(&identity, request.get_ref().member_id)?;
-        joining::snapshot_for(&running, &request.into_inner()).map(Response::new)
+        joining::snapshot_for(&running, &request.into_inner())
+            .await
+            .map(Response::new)
     }
 }
 
