@@ -5,7 +5,7 @@ use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 use proto::internal::{
     peer_service_server::PeerServiceServer, relay_service_server::RelayServiceServer,
 };
-use tokio::{net::TcpListener, sync::mpsc};
+use tokio::{net::TcpListener, runtime::Handle, sync::mpsc};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::transport::Server;
 use tracing::{error, warn};
@@ -125,6 +125,7 @@ impl Listeners {
         // After the first byte, the HTTP server's own header timeout applies.
         let web = listener::accept(self.http, Arc::clone(tls), terms(Port::Http, 1));
         run(server(1 << 20, 4 << 20), public, grpc, ending.clone());
+        let network_runtime = Handle::current();
         {
             let _runtime = member.peer_runtime.enter();
             // A socket is watched by the runtime in which it was registered.
@@ -132,7 +133,7 @@ impl Listeners {
             let peer = listener::accept(socket, Arc::clone(tls), terms(Port::Peers, HTTP2_PREFACE));
             run(
                 server(8 << 20, 16 << 20),
-                internal(&member),
+                internal(&member, network_runtime),
                 peer,
                 ending.clone(),
             );
@@ -164,9 +165,10 @@ impl HttpPorts {
 }
 
 /// The services for the other members.
-fn internal(member: &Arc<Member>) -> Routes {
+fn internal(member: &Arc<Member>, network_runtime: Handle) -> Routes {
     let relays = RelayServiceServer::new(Relays {
         member: Arc::clone(member),
+        network_runtime,
     });
     let peers = PeerServiceServer::new(PeerListener::new(Arc::clone(member)));
     Routes::default()

@@ -18,7 +18,10 @@ use proto::{
     },
     v1::{ChangeMembersRequest, ChangeMembersResponse, MemberStatus, Role},
 };
-use tokio::sync::{Notify, mpsc};
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, mpsc},
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
@@ -79,6 +82,9 @@ impl ReplyChannel {
 pub struct Relays {
     /// The member that serves the relayed calls.
     pub member: Arc<Member>,
+    /// The runtime that serves clients. It decodes and admits relayed calls too, because the peer port's runtime runs the
+    /// replica, whose heartbeats must not wait for them.
+    pub network_runtime: Handle,
 }
 
 type Frames = Pin<Box<dyn Stream<Item = Result<RelayDown, Status>> + Send>>;
@@ -104,7 +110,8 @@ impl RelayService for Relays {
             down,
             calls: Arc::default(),
         };
-        tokio::spawn(stream.serve(request.into_inner(), leadership.term));
+        let serving = stream.serve(request.into_inner(), leadership.term);
+        self.network_runtime.spawn(serving);
         Ok(Response::new(Box::pin(frames)))
     }
 
