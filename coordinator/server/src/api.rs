@@ -104,10 +104,10 @@ impl Frontend {
         let mut anywhere = answered_anywhere(&request);
 
         loop {
-            let mut call = self
+            let call = self
                 .open_until(extensions, request.clone(), anywhere, deadline)
                 .await?;
-            let refused = match call.next().await {
+            let refused = match call.answer().await {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(refused)) => refused,
                 None => return Err(status::internal("the call ended without an answer")),
@@ -388,8 +388,7 @@ async fn ask_leader(
     let anywhere = false;
     let opened = route(running, identity, &account, request, anywhere, deadline).await;
 
-    let mut call = opened.ok()?;
-    let answer = call.next().await?;
+    let answer = opened.ok()?.answer().await?;
     answer.ok()
 }
 

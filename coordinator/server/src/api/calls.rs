@@ -408,6 +408,13 @@ impl Call {
         }
     }
 
+    /// The answer to a unary call. The core ends such a call with its answer, so it isn't woken for a hang-up.
+    pub async fn answer(mut self) -> Option<Result<Response, Refusal>> {
+        let answer = self.next().await;
+        self.ended = true;
+        answer
+    }
+
     /// The refusal for a call whose sender was dropped without an end: either the caller's queue was full, or the core's
     /// thread or the relay is gone.
     fn reason_for_break(&self) -> Refusal {
@@ -475,5 +482,43 @@ impl Drop for Call {
         if !self.ended {
             self.way.hang_up();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use futures::FutureExt;
+    use proto::v1::Job;
+
+    use super::*;
+
+    /// Whether the core gets a hang-up from a unary call that is dropped after these deliveries.
+    fn hangs_up(deliveries: Vec<Delivery>) -> bool {
+        let inbox = Arc::<Inbox>::default();
+        let route = LeaderRoute::Own {
+            core: CoreHandle::new(Arc::clone(&inbox), Arc::default()),
+            call: CallId(1),
+            lane: Lane::Clients,
+        };
+        let (sender, answers) = Call::channel(&Arc::default());
+        for delivery in deliveries {
+            assert!(sender.deliver(delivery));
+        }
+
+        drop(Call::new(answers, route).answer().now_or_never());
+
+        let mut messages = Vec::new();
+        inbox.take(&mut messages, Duration::ZERO, Instant::now());
+        matches!(messages[..], [Message::Input(Input::Hangup { .. })])
+    }
+
+    #[test]
+    fn a_unary_call_hangs_up_only_if_it_has_no_answer() {
+        let answer = Delivery::Message(Box::new(Response::Job(Job::default())));
+
+        assert!(!hangs_up(vec![answer]));
+        assert!(hangs_up(Vec::new()));
     }
 }
