@@ -21,6 +21,11 @@ const WORKER_MESSAGES: usize = 131_072;
 const WORKER_BYTES: usize = 128 << 20;
 /// Messages of the bounded lanes that one round of the core takes.
 const ROUND: usize = 4_096;
+/// Committed entries of this total weight wake the core even if no caller waits for them. A read at a follower therefore
+/// finds little left to apply.
+const DEFERRED_WEIGHT: usize = 16 << 10;
+/// An entry's weight is its bytes plus this, which limits the number of small entries.
+const ENTRY_WEIGHT: usize = 1 << 10;
 
 /// Segments of the history, decoded; absent when no member that can be reached has one of them.
 pub type Archives = Option<Vec<Arc<Archive>>>;
@@ -85,6 +90,8 @@ pub struct Inbox {
 #[derive(Default)]
 struct Lanes {
     consensus: VecDeque<Message>,
+    /// The weight of the entries in `consensus` that were added by [`Inbox::defer`].
+    deferred_weight: usize,
     workers: Bounded,
     clients: Bounded,
     closed: bool,
@@ -146,6 +153,18 @@ impl Inbox {
         let mut lanes = self.lanes();
         lanes.consensus.push_back(Message::Input(input));
         self.wake(lanes, None);
+    }
+
+    /// Adds a committed entry of `bytes` that no caller waits for. It keeps its place among the other inputs, and is
+    /// applied when the core next wakes: for its tick, for another message, or because many such entries wait.
+    pub fn defer(&self, entry: Input, bytes: usize) {
+        let mut lanes = self.lanes();
+        lanes.consensus.push_back(Message::Input(entry));
+        lanes.deferred_weight += bytes + ENTRY_WEIGHT;
+
+        if lanes.deferred_weight >= DEFERRED_WEIGHT {
+            self.wake(lanes, None);
+        }
     }
 
     /// Asks for this member's status.
@@ -240,6 +259,7 @@ impl Inbox {
             shut = now < clients_from;
         }
         lanes.asleep = WakeOn::No;
+        lanes.deferred_weight = 0;
         into.extend(lanes.consensus.drain(..));
         lanes.workers.take(into);
         let before = into.len();
@@ -335,6 +355,23 @@ mod tests {
         inbox
             .offer(Lane::Clients, renewal(1), CLIENT_BYTES)
             .unwrap();
+    }
+
+    #[test]
+    fn deferred_entries_wake_the_core_only_when_many_wait() {
+        let inbox = Inbox::default();
+        let wakes = |bytes| {
+            inbox.lanes().asleep = WakeOn::ForAll;
+            inbox.defer(Input::Tick, bytes);
+            inbox.lanes().asleep == WakeOn::No
+        };
+
+        assert!(!wakes(100));
+        assert!(wakes(DEFERRED_WEIGHT));
+        assert_eq!(taken(&inbox), [0, 0]);
+
+        let small_entries = (1..100).find(|_| wakes(0));
+        assert_eq!(small_entries, Some(DEFERRED_WEIGHT / ENTRY_WEIGHT));
     }
 
     #[test]

@@ -87,6 +87,7 @@ pub fn channel() -> (queue::Sender<Message>, Receiver<Message>) {
 pub fn start(parts: Parts, inbox: Receiver<Message>, peer_runtime: &Handle) {
     let task = Task {
         parts,
+        highest_read_index: 0,
         loading: 0,
         held: Vec::new(),
         unreachable: VecDeque::new(),
@@ -97,6 +98,8 @@ pub fn start(parts: Parts, inbox: Receiver<Message>, peer_runtime: &Handle) {
 
 struct Task {
     parts: Parts,
+    /// The highest index that a confirmed read needs the core to apply.
+    highest_read_index: u64,
     /// The number of snapshots being loaded into the core; later committed entries wait for them.
     loading: usize,
     /// The committed entries that wait for those snapshots.
@@ -249,6 +252,7 @@ impl Task {
 
         let core = &self.parts.core;
         for read in outputs.reads {
+            self.highest_read_index = self.highest_read_index.max(read.index);
             core.push(CoreInput::ReadReady {
                 context: read.context,
                 index: read.index,
@@ -334,14 +338,25 @@ impl Task {
         self.parts.core.push(CoreInput::Members { voters, leaving });
     }
 
+    /// Passes entries to the core. A follower's core applies those that nothing waits for in batches.
     fn hand_to_core(&self, committed: Vec<Committed>) {
-        for Committed {
-            index, term, data, ..
-        } in committed
-        {
-            self.parts
-                .core
-                .push(CoreInput::Committed { index, term, data });
+        let is_leading = self.parts.leadership.borrow().leading;
+
+        for entry in committed {
+            let is_read = entry.index <= self.highest_read_index;
+            let is_awaited = is_leading || is_read || entry.members.is_some();
+
+            let bytes = entry.data.len();
+            let input = CoreInput::Committed {
+                index: entry.index,
+                term: entry.term,
+                data: entry.data,
+            };
+            if is_awaited {
+                self.parts.core.push(input);
+            } else {
+                self.parts.core.defer(input, bytes);
+            }
         }
     }
 
