@@ -100,12 +100,23 @@ impl Frontend {
         extensions: &Extensions,
         request: call_request::Request,
     ) -> Result<call_response::Response, Status> {
+        self.unary_from(extensions, request.clone(), move || Ok(request.clone()))
+            .await
+    }
+
+    /// Like [`Self::unary`], but without copying the request: `rebuild` makes it again for each retry.
+    async fn unary_from(
+        &self,
+        extensions: &Extensions,
+        mut request: call_request::Request,
+        rebuild: impl Fn() -> Result<call_request::Request, Status> + Send,
+    ) -> Result<call_response::Response, Status> {
         let deadline = Instant::now() + CALL_WAIT;
         let mut anywhere = answered_anywhere(&request);
 
         loop {
             let call = self
-                .open_until(extensions, request.clone(), anywhere, deadline)
+                .open_until(extensions, request, anywhere, deadline)
                 .await?;
             let refused = match call.answer().await {
                 Some(Ok(response)) => return Ok(response),
@@ -121,6 +132,7 @@ impl Frontend {
             // The retry goes to the leader: this member may be too far behind, which the leader never is.
             anywhere = false;
             tokio::time::sleep(RETRY_DELAY).await;
+            request = rebuild()?;
         }
     }
 

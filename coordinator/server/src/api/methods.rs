@@ -10,7 +10,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use bytes::{Buf, BufMut};
+use bytes::{Buf, BufMut, Bytes};
 use coordinator_core::limits::MAX_SUBMIT_BYTES;
 use proto::{
     codec::{WireCodec, undecodable},
@@ -135,25 +135,32 @@ async fn serve_unary(
     grpc.unary(ToCore { front, method }, request).await
 }
 
+/// A decoded request, and its bytes, from which a retry decodes it again.
+struct Received {
+    request: call_request::Request,
+    encoded: Bytes,
+}
+
 /// Hands a method's request to the core, and its answer back.
 struct ToCore {
     front: Frontend,
     method: Method,
 }
 
-impl UnaryService<call_request::Request> for ToCore {
+impl UnaryService<Received> for ToCore {
     type Response = call_response::Response;
     type Future = BoxFuture<Response<call_response::Response>, Status>;
 
-    fn call(&mut self, request: Request<call_request::Request>) -> Self::Future {
+    fn call(&mut self, request: Request<Received>) -> Self::Future {
         let front = self.front.clone();
         let method = self.method;
 
         Box::pin(async move {
-            let (_, extensions, request) = request.into_parts();
+            let (_, extensions, Received { request, encoded }) = request.into_parts();
             large_submits::check_relay(&front, &extensions, &request).await?;
 
-            let answer = front.unary(&extensions, request).await?;
+            let rebuild = move || method.decode(encoded.clone()).map_err(undecodable);
+            let answer = front.unary_from(&extensions, request, rebuild).await?;
             let bytes = method
                 .answer_bytes(&answer)
                 .ok_or_else(|| status::internal("an answer of another kind"))?;
@@ -168,7 +175,7 @@ struct CallCodec(Method);
 
 impl Codec for CallCodec {
     type Encode = call_response::Response;
-    type Decode = call_request::Request;
+    type Decode = Received;
     type Encoder = Self;
     type Decoder = Self;
 
@@ -196,15 +203,14 @@ impl Encoder for CallCodec {
 }
 
 impl Decoder for CallCodec {
-    type Item = call_request::Request;
+    type Item = Received;
     type Error = Status;
 
-    fn decode(
-        &mut self,
-        bytes: &mut DecodeBuf<'_>,
-    ) -> Result<Option<call_request::Request>, Status> {
-        let bytes = bytes.copy_to_bytes(bytes.remaining());
-        large_submits::check_count(self.0, &bytes)?;
-        self.0.decode(bytes).map(Some).map_err(undecodable)
+    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<Received>, Status> {
+        let encoded = bytes.copy_to_bytes(bytes.remaining());
+        large_submits::check_count(self.0, &encoded)?;
+
+        let request = self.0.decode(encoded.clone()).map_err(undecodable)?;
+        Ok(Some(Received { request, encoded }))
     }
 }

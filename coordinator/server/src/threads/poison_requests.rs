@@ -33,7 +33,9 @@ const KEPT_BYTES: usize = 512;
 /// The record of an open request, by which it is identified if it stalls the core.
 #[derive(Debug)]
 pub struct RequestRecord {
-    caller: Caller,
+    /// The caller's name.
+    caller: String,
+    role: Role,
     /// The encoded request, truncated to `KEPT_BYTES`.
     bytes: Vec<u8>,
     /// The size of the whole encoded request, in bytes.
@@ -68,7 +70,8 @@ impl RequestRecord {
         bytes.truncate(KEPT_BYTES);
         bytes.shrink_to_fit();
         Self {
-            caller: caller.clone(),
+            caller: caller.name.clone(),
+            role: caller.role(),
             bytes,
             size,
             hash,
@@ -77,7 +80,7 @@ impl RequestRecord {
 
     /// The caller's name.
     pub fn caller(&self) -> &str {
-        &self.caller.name
+        &self.caller
     }
 
     /// The method's name, e.g. `ListTasks`.
@@ -113,9 +116,9 @@ impl PoisonRequests {
     pub fn add(&self, asked: &RequestRecord) {
         // A stream's opening request says nothing about the slow message, so the caller may open another stream.
         let is_stream = matches!(asked.method().as_str(), "WorkerConnect" | "StreamConnect");
-        if asked.caller.role() != Role::Coordinator && !is_stream {
+        if asked.role != Role::Coordinator && !is_stream {
             self.learn(vec![Culprit {
-                caller: asked.caller.name.clone(),
+                caller: asked.caller.clone(),
                 method: asked.method(),
                 hash: asked.hash().as_bytes().to_vec().into(),
                 left_ms: MEMORY.as_millis() as u64,
@@ -190,7 +193,7 @@ impl PoisonRequests {
         let of_caller = || {
             known
                 .iter()
-                .filter(|one| one.until > now && one.culprit.caller == asked.caller.name)
+                .filter(|one| one.until > now && one.culprit.caller == asked.caller)
         };
         let same = of_caller().any(|one| one.culprit.hash[..] == hash.as_bytes()[..]);
         let alike = of_caller()
