@@ -23,6 +23,8 @@ const FILE_BYTES: u64 = 16 << 20;
 const FILES: usize = 16;
 /// Entries queued for a slow disk. Further entries are dropped here; the other members still record them.
 const MAX_QUEUED_ENTRIES: usize = 4_096;
+/// The most waiting entries whose lines are written with one system call.
+const MAX_ENTRIES_PER_WRITE: usize = 64;
 /// Bytes that are read for one line, at most.
 const LINE_BYTES: usize = 16 << 10;
 /// Bytes of a text that a caller chose. A line stays within [`LINE_BYTES`] even if JSON escapes each of them.
@@ -158,9 +160,11 @@ fn keep(files: &Files, inbox: &Receiver<Vec<Audited>>) {
     if let Err(error) = known {
         warn!(%error, "can't read the audit log");
     }
-    for audited in inbox {
-        let new: Vec<Audited> = audited
+    for first in inbox {
+        let waiting = inbox.try_iter().take(MAX_ENTRIES_PER_WRITE - 1);
+        let new: Vec<Audited> = first
             .into_iter()
+            .chain(waiting.flatten())
             .filter(|one| one.index > written)
             .collect();
         let Some(last) = new.last().map(|one| one.index) else {
