@@ -68,7 +68,10 @@ class GridExecutor(Executor):
     def __init__(self, client: Client, options: CallOptions) -> None:
         self._client = client
         self._options = options
-        self._changed = threading.Condition(threading.RLock())
+        lock = threading.RLock()
+        self._changed = threading.Condition(lock)
+        #: The dispatcher waits for this alone, so that the end of a call doesn't wake it for nothing.
+        self._has_work = threading.Condition(lock)
         self._lines: dict[tuple[int, int, str], Line] = {}
         self._open_calls: set[Call] = set()
         self._shutdown = False
@@ -200,7 +203,7 @@ class GridExecutor(Executor):
         with self._changed:
             self._shutdown = True
             calls = list(self._open_calls)
-            self._changed.notify_all()
+            self._notify()
         try:
             if cancel_futures:
                 _aside(self._take_back, calls)
@@ -284,7 +287,7 @@ class GridExecutor(Executor):
             if self._dispatcher is None:
                 self._dispatcher = threading.Thread(target=self._dispatch, name="millgrid-calls", daemon=True)
                 self._dispatcher.start()
-            self._changed.notify_all()
+            self._notify()
 
     def _line(self, fn: Callable[..., Any], chunk: int, name: str) -> Line:
         chunk = 1 if self._keeps_files or (self._single and not chunk) else chunk
@@ -295,6 +298,12 @@ class GridExecutor(Executor):
                 self._lines = {key: line for key, line in self._lines.items() if line.calls}
             line = self._lines[key] = Line(fn, chunk, name)
         return line
+
+    def _notify(self) -> None:
+        """Wakes the threads that wait for a change, and the dispatcher if it may have work. The caller holds the lock."""
+        self._changed.notify_all()
+        if self._shutdown or any(line.calls for line in self._lines.values()):
+            self._has_work.notify()
 
     def _dispatch(self) -> None:
         while True:
@@ -310,7 +319,7 @@ class GridExecutor(Executor):
                             self._watch.stop()
                             return
                         soonest = min((at for at, _ in waits), default=None)
-                        self._changed.wait(None if soonest is None else soonest - now)
+                        self._has_work.wait(None if soonest is None else soonest - now)
             tasks: list[list[Call]] = []
             try:
                 slots = self._known_slots()
@@ -331,7 +340,7 @@ class GridExecutor(Executor):
         """The next tasks of a line."""
         # Futures of calls that wait may have been cancelled or set by their users.
         self._open_calls.difference_update(call for call in line.calls if call.future.done())
-        self._changed.notify_all()
+        self._notify()
         tasks = next_tasks(line, slots)
         for task in tasks:
             for call in task:
@@ -372,7 +381,7 @@ class GridExecutor(Executor):
                 job.tasks.append(task)
                 for call in chunk:
                     call.task, call.sending = task, False
-            self._changed.notify_all()
+            self._notify()
         job.subscription = self._watch.follow(known.id, lambda change: self._news(job, change), begun)
         if job.open == 0:
             job.subscription.close()
@@ -539,7 +548,7 @@ class GridExecutor(Executor):
     def _forget(self, calls: Iterable[Call]) -> None:
         with self._changed:
             self._open_calls.difference_update(calls)
-            self._changed.notify_all()
+            self._notify()
 
     def _settle_elsewhere(self, ended: list[tuple[Call, results.Outcome]]) -> None:
         """Callbacks may wait for calls that this thread is to send, or for news that it is to bring."""
@@ -563,7 +572,7 @@ class GridExecutor(Executor):
         with self._changed:
             for call in calls:
                 call.sending = False
-            self._changed.notify_all()
+            self._notify()
         self._settle_elsewhere([(call, results.Outcome(error=error)) for call in calls])
 
     # Taking calls back
