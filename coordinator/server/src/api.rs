@@ -100,14 +100,25 @@ impl Frontend {
         extensions: &Extensions,
         request: call_request::Request,
     ) -> Result<call_response::Response, Status> {
+        self.unary_from(extensions, request.clone(), move || Ok(request.clone()))
+            .await
+    }
+
+    /// Like [`Self::unary`], but without copying the request: `rebuild` makes it again for each retry.
+    async fn unary_from(
+        &self,
+        extensions: &Extensions,
+        mut request: call_request::Request,
+        rebuild: impl Fn() -> Result<call_request::Request, Status> + Send,
+    ) -> Result<call_response::Response, Status> {
         let deadline = Instant::now() + CALL_WAIT;
         let mut anywhere = answered_anywhere(&request);
 
         loop {
-            let mut call = self
-                .open_until(extensions, request.clone(), anywhere, deadline)
+            let call = self
+                .open_until(extensions, request, anywhere, deadline)
                 .await?;
-            let refused = match call.next().await {
+            let refused = match call.answer().await {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(refused)) => refused,
                 None => return Err(status::internal("the call ended without an answer")),
@@ -121,6 +132,7 @@ impl Frontend {
             // The retry goes to the leader: this member may be too far behind, which the leader never is.
             anywhere = false;
             tokio::time::sleep(RETRY_DELAY).await;
+            request = rebuild()?;
         }
     }
 
@@ -388,8 +400,7 @@ async fn ask_leader(
     let anywhere = false;
     let opened = route(running, identity, &account, request, anywhere, deadline).await;
 
-    let mut call = opened.ok()?;
-    let answer = call.next().await?;
+    let answer = opened.ok()?.answer().await?;
     answer.ok()
 }
 
