@@ -18,6 +18,7 @@ mod record;
 mod settings;
 mod small_map;
 mod span;
+mod staged;
 mod tasks;
 mod text;
 

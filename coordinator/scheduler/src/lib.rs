@@ -48,7 +48,7 @@ pub use explain::{AbsentWorker, Pool};
 pub use job::Tombstone;
 pub use panics::{Panic, PanicGuard};
 pub use plan::{
-    Cursor, Deferred, Demand, GangDemand, Holders, Locality, Offer, Plan, Purchase, Supply,
+    Cursor, Deferred, Demand, GangDemand, Holders, Locality, Offer, Plan, Purchase, Recall, Supply,
     WantedLaunch, plan, plan_near, plan_with,
 };
 pub use proto::limits;

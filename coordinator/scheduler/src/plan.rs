@@ -14,6 +14,7 @@ mod launches;
 mod locality;
 mod machines;
 mod packing;
+mod parked;
 mod preempt;
 mod publications;
 mod purchase;
@@ -37,6 +38,7 @@ pub(crate) use self::lanes::rank_of;
 pub use self::launches::{GangDemand, Offer, WantedLaunch};
 pub use self::locality::{Holders, Locality};
 pub use self::machines::{Deferred, Demand};
+pub use self::parked::Recall;
 pub(crate) use self::preempt::{Claimant, Forecast};
 pub use self::purchase::{Purchase, Supply};
 pub(crate) use self::reservations::{Barrier, Barriers};
@@ -81,6 +83,8 @@ pub struct Plan {
     pub reservations: Vec<Command>,
     /// Evictions, and claims to release. To be proposed after the grants, unless it is empty.
     pub preempt: Preempt,
+    /// Parked tasks that their workers are to return. They are sent, not proposed; complete only if `finished`.
+    pub recalls: Vec<Recall>,
     /// The log time at which a plan for the same state may differ, because a protection or a wait has ended.
     pub wake_ms: Option<u64>,
     /// The position at which an unfinished plan is resumed.
@@ -127,15 +131,16 @@ pub fn plan_with(
     Planner::new(state, heard, budget).run(heard, &joining, cursor)
 }
 
-/// The sessions that a plan must look at: none while nothing waits and no capacity is reserved or claimed. Otherwise each of
-/// thousands of workers that reconnect after a failover would cause a look at all the others.
+/// The sessions that a plan must look at: none while nothing waits or is parked, and no capacity is reserved or claimed.
+/// Otherwise each of thousands of workers that reconnect after a failover would cause a look at all the others.
 fn relevant_sessions<'h>(state: &State, heard: &'h BTreeSet<u64>) -> &'h BTreeSet<u64> {
     static NONE: BTreeSet<u64> = BTreeSet::new();
 
     let indexes = &state.indexes;
     let nothing_waits =
         indexes.ready.is_empty() && indexes.grown.is_empty() && indexes.orphans.is_empty();
-    if nothing_waits && state.reservations().is_empty() && !has_claims(state) {
+    let is_settled = nothing_waits && state.reservations().is_empty() && !has_claims(state);
+    if is_settled && !state.may_have_parked_tasks() {
         &NONE
     } else {
         heard
@@ -253,8 +258,12 @@ impl<'s> Planner<'s> {
         let mut next_cursor = stopped_at.unwrap_or_default();
         next_cursor.search_from_ms = cursor.search_from_ms;
 
+        let mut recalls = Vec::new();
         if finished {
-            self.grant_ahead();
+            let parking = self.survey_parking();
+            recalls = self.recall_parked(&parking);
+            self.grant_ahead(&parking);
+
             if let Some(until_ms) = self.preempting.pause_until_ms(self.state.time_ms) {
                 next_cursor.search_from_ms = until_ms;
             }
@@ -270,6 +279,7 @@ impl<'s> Planner<'s> {
             gangs: self.gangs.grants,
             grants: self.grants,
             publications,
+            recalls,
             finished,
             cursor: next_cursor,
             preempt: self.preempting.command,

@@ -152,6 +152,8 @@ pub enum Feature {
     /// Inputs may be a job's table of rows or a task's own local files, and the label `task_inputs` of a session follows
     /// the release of its agent. A reused task names the index whose outputs it took.
     TaskInputs,
+    /// Staged tasks wait on their workers until they are recalled, and a lease's age counts from when it gets capacity.
+    Parking,
 }
 
 impl Feature {
@@ -207,6 +209,7 @@ impl Feature {
             | Self::SharedLimitReservations
             | Self::BoundedOverruns
             | Self::TaskInputs
+            | Self::Parking
             | Self::OwnExitCodes => 10,
         }
     }

@@ -3,6 +3,8 @@
 
 #[path = "fixtures/commands.rs"]
 mod commands;
+#[path = "planner/parking.rs"]
+mod parking;
 #[path = "planner/publications.rs"]
 mod publications;
 

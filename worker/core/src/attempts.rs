@@ -7,6 +7,7 @@ mod ends;
 mod failed_files;
 mod limits;
 mod nodes;
+mod parked;
 mod stops;
 
 pub(crate) use ahead::{DyingProcess, ResourceHold, Successors};
@@ -45,6 +46,8 @@ enum AttemptState {
     Preparing { task: Arc<Task> },
     /// Like `Preparing`, while the attempt waits for the slot of `after`.
     PreparingAhead { task: Arc<Task>, after: Key },
+    /// The attempt waits for any slot, and is prepared meanwhile; left when there is capacity, by a return or by a kill.
+    Parked { task: Arc<Task>, is_prepared: bool },
     /// A node of a multi-node job is staged, and waits for the other nodes; left by the grid's start, a return or a kill.
     Ready { task: Arc<Task> },
     /// The keeper will start the attempt when `after` has ended; left on that exit, or when another slot is free.
@@ -94,6 +97,10 @@ pub(crate) struct Attempts {
     waiting: VecDeque<Key>,
     /// Attempts granted ahead of a free slot, each with the time at which it is returned.
     ahead: VecDeque<Timer>,
+    /// Attempts granted ahead that wait until the grid recalls them. Only the first ones are prepared.
+    parked: VecDeque<Key>,
+    /// Attempts that have passed on their slot while they upload, and hold only their scratch space.
+    trailing: BTreeSet<Key>,
     /// Running attempts whose start is not reported yet, each with the time at which the report is due.
     young: VecDeque<Timer>,
     pub(crate) successors: Successors,
@@ -147,7 +154,9 @@ impl Attempt {
     /// Whether the attempt still waits for a slot.
     fn waits(&self) -> bool {
         match self.stage {
-            AttemptState::Waiting { .. } | AttemptState::PreparingAhead { .. } => true,
+            AttemptState::Waiting { .. }
+            | AttemptState::PreparingAhead { .. }
+            | AttemptState::Parked { .. } => true,
             AttemptState::Ordered { .. } => self.kill.is_none(),
             AttemptState::Preparing { .. }
             | AttemptState::Ready { .. }
@@ -175,6 +184,7 @@ impl Attempts {
     pub(crate) fn take_unstarted(&mut self) -> Vec<Key> {
         self.waiting.clear();
         self.ahead.clear();
+        self.parked.clear();
 
         self.all
             .iter()
@@ -253,7 +263,7 @@ impl Attempts {
 
     /// The number of attempts that are queued to start as soon as there is capacity.
     pub(crate) fn backlog(&self) -> usize {
-        self.waiting.len() + self.ahead.len()
+        self.waiting.len() + self.ahead.len() + self.parked.len()
     }
 
     /// Whether the attempt is held and still waits for a slot.
@@ -282,6 +292,7 @@ impl AttemptState {
             Self::Waiting { .. }
                 | Self::Preparing { .. }
                 | Self::PreparingAhead { .. }
+                | Self::Parked { .. }
                 | Self::Ready { .. }
                 | Self::Ordered { .. }
         )
@@ -296,6 +307,7 @@ impl AttemptState {
             Self::Waiting { .. }
             | Self::Preparing { .. }
             | Self::PreparingAhead { .. }
+            | Self::Parked { .. }
             | Self::Ready { .. }
             | Self::StagingOut { .. }
             | Self::Saving { .. }
@@ -329,6 +341,9 @@ impl Core {
         }
         for kill in instructions.kills {
             self.kill(kill);
+        }
+        for key in instructions.recalls {
+            self.recall(key.into());
         }
         for start in instructions.starts {
             self.start_node(start);
@@ -364,7 +379,9 @@ impl Core {
         };
         self.attempts.all.insert(key, Attempt::waiting(task));
 
-        if grant.ahead {
+        if grant.ahead && grant.parked {
+            self.attempts.parked.push_back(key);
+        } else if grant.ahead {
             self.attempts.queue_ahead(key, self.now_ms);
         } else {
             self.attempts.waiting.push_back(key);
@@ -381,6 +398,8 @@ impl Core {
             }
             self.attempts.waiting.pop_front();
         }
+
+        self.start_parked();
 
         while let Some(timeout) = self.attempts.ahead.front().copied() {
             // An overdue attempt is left to `return_overdue`.
@@ -448,6 +467,7 @@ impl Core {
         let (task, predecessor) = match self.attempts.stage(&key) {
             Some(AttemptState::Preparing { task }) => (Arc::clone(task), None),
             Some(AttemptState::PreparingAhead { task, after }) => (Arc::clone(task), Some(*after)),
+            Some(AttemptState::Parked { .. }) => return self.parked_prepared(key, result),
             _ => return,
         };
 
@@ -485,10 +505,18 @@ impl Core {
     pub(crate) fn started(&mut self, key: Key, start_time_ms: i64) {
         self.note_start(key);
 
-        if let Some(attempt) = self.attempts.all.get_mut(&key)
-            && matches!(attempt.stage, AttemptState::Spawning)
-        {
-            attempt.stage = AttemptState::Running { start_time_ms };
+        let Some(attempt) = self.attempts.all.get_mut(&key) else {
+            return;
+        };
+        if !matches!(attempt.stage, AttemptState::Spawning) {
+            return;
+        }
+        attempt.stage = AttemptState::Running { start_time_ms };
+
+        if self.is_start_urgent() {
+            let due_ms = self.now_ms;
+            self.attempts.young.push_front(Timer { due_ms, key });
+        } else {
             self.attempts.plan_start_report(key, self.now_ms);
         }
     }

@@ -352,7 +352,7 @@ impl Core {
             return;
         };
 
-        let backlog = self.attempts.backlog();
+        let backlog = self.spare_attempts();
         while let Some(report) = self.upstream.next_report(self.now_ms, backlog) {
             self.send(stream, worker_message::Message::Report(report));
         }
@@ -361,7 +361,7 @@ impl Core {
     /// The time when [`Self::send_reports`] is due. Reports need an open stream.
     fn reports_timer_ms(&self) -> Option<u64> {
         match self.link.open() {
-            Some(_) => self.upstream.timer_ms(self.attempts.backlog()),
+            Some(_) => self.upstream.timer_ms(self.spare_attempts()),
             None => None,
         }
     }

@@ -28,14 +28,36 @@ impl Slots {
     /// Whether the free capacity is enough. An idle machine takes any task: the coordinator has decided that the machine
     /// is large enough, and a task that nobody starts would wait for ever.
     pub(crate) fn fits(&self, wanted: &Resources) -> bool {
-        if self.tasks == 0 {
+        let shares_scratch = self.scratch_gib > 0 && wanted.scratch_gib > 0;
+        if self.tasks == 0 && !shares_scratch {
             return true;
         }
 
         self.cpu_milli + wanted.cpu_milli <= self.capacity.cpu_milli
             && self.memory_mib + wanted.memory_mib <= self.capacity.memory_mib
             && self.gpus + u64::from(wanted.gpus) <= u64::from(self.capacity.gpus)
-            && self.scratch_gib + wanted.scratch_gib <= self.capacity.scratch_gib
+            && self.has_scratch_for(wanted)
+    }
+
+    /// Like [`Self::fits`], for an attempt that has its scratch space already.
+    pub(crate) fn fits_without_scratch(&self, wanted: &Resources) -> bool {
+        self.fits(&Resources {
+            scratch_gib: 0,
+            ..*wanted
+        })
+    }
+
+    pub(crate) fn has_scratch_for(&self, wanted: &Resources) -> bool {
+        self.scratch_gib + wanted.scratch_gib <= self.capacity.scratch_gib
+    }
+
+    /// Takes only the scratch space of an attempt, which holds no slot.
+    pub(crate) fn take_scratch(&mut self, taken: &Resources) {
+        self.scratch_gib += taken.scratch_gib;
+    }
+
+    pub(crate) fn give_scratch(&mut self, given: &Resources) {
+        self.scratch_gib = self.scratch_gib.saturating_sub(given.scratch_gib);
     }
 
     /// The number of attempts that hold a slot.

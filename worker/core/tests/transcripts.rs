@@ -27,7 +27,8 @@
 //! | `ended expired` | the grid ends the session for this reason |
 //! | `name-taken wait=3000` | another machine has the worker's name |
 //! | `ack 19` | the reports up to this number are applied; also `gap`, `fenced=18` |
-//! | `grant index=4 1.0.1 1.1.1` | the grid grants attempts; also `ahead`, `cpus=2`, `without-specs` |
+//! | `grant index=4 1.0.1 1.1.1` | the grid grants attempts; also `ahead`, `parked`, `cpus=2`, `without-specs` |
+//! | `recall 100.2.1` | the grid wants parked attempts back |
 //! | `kill index=5 1.0.1` | the grid cancels attempts, or names another cause (see `cause`); also `max-grace=500` |
 //! | `start index=6 300.0.1` | all nodes of the job are ready |
 //! | `time-limit index=15 job=1 limit=4000` | the time limit of a job has changed |
@@ -290,7 +291,8 @@ impl Player {
                     attempt: Some((*key).into()),
                     task_index: u64::from(key.ordinal),
                     row: String::new(),
-                    ahead: has("ahead"),
+                    ahead: has("ahead") || has("parked"),
+                    parked: has("parked"),
                     resources: cpus,
                 };
                 let jobs = keys
@@ -321,6 +323,10 @@ impl Player {
                     .collect();
                 instruct(Instructions { kills, ..indexed })
             }
+            "recall" => instruct(Instructions {
+                recalls: keys.into_iter().map(Into::into).collect(),
+                ..indexed
+            }),
             "start" => {
                 let start = |key: &Key| StartNode {
                     attempt: Some((*key).into()),

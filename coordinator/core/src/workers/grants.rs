@@ -213,6 +213,8 @@ struct InstructionMessages {
     current_bytes: usize,
     /// The revision of each job's last grant.
     revisions: BTreeMap<u64, u32>,
+    /// Whether each job with a grant ahead parks its tasks.
+    parking_jobs: BTreeMap<u64, bool>,
 }
 
 impl InstructionMessages {
@@ -222,6 +224,7 @@ impl InstructionMessages {
             current: empty_message(index),
             current_bytes: 0,
             revisions: BTreeMap::new(),
+            parking_jobs: BTreeMap::new(),
         }
     }
 
@@ -263,13 +266,21 @@ impl InstructionMessages {
             return;
         };
         self.current_bytes += row.len();
+        let parked = grant.ahead && self.parks(state, job);
         self.current.grants.push(Grant {
             attempt: Some(grant.key),
             task_index,
             row,
             ahead: grant.ahead,
+            parked,
             resources: grant.resources,
         });
+    }
+
+    /// [`State::parks`], which reads the job's spec, asked only once for each job.
+    fn parks(&mut self, state: &State, job: u64) -> bool {
+        let parks = self.parking_jobs.entry(job);
+        *parks.or_insert_with(|| state.parks(job))
     }
 
     fn add_time_limit(&mut self, job_id: u64, time_limit_ms: u64) {

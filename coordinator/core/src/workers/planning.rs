@@ -7,7 +7,12 @@ use proto::internal::{
 };
 use scheduler::{Cursor, PanicGuard, Plan, State};
 
-use crate::{core::context::Context, limits, raft::proposals::Waiter, workers::locality::Caches};
+use crate::{
+    core::context::Context,
+    limits,
+    raft::proposals::Waiter,
+    workers::{locality::Caches, recalls::Recalls},
+};
 
 /// The state of the last plan. It is reset when leadership ends, except for the count of granted tasks.
 #[derive(Debug, Default)]
@@ -28,6 +33,7 @@ pub(crate) struct Planning {
     just_granted: bool,
     /// The log time at which a plan of this pass expects that time alone allows more, such as an eviction.
     wake_ms: Option<u64>,
+    pub(crate) recalls: Recalls,
 }
 
 impl Planning {
@@ -105,6 +111,9 @@ impl Planning {
             !plan.grants.is_empty() || !plan.gangs.is_empty() || !plan.publications.is_empty();
         self.planned(std::mem::take(&mut plan.cursor), plan.finished, proposes);
         self.wake_ms = [self.wake_ms, plan.wake_ms].into_iter().flatten().min();
+        if plan.finished {
+            self.recalls.set(&plan.recalls);
+        }
 
         self.propose_plan(context, plan);
     }

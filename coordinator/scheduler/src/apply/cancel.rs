@@ -33,6 +33,18 @@ pub(super) struct Stopped {
 enum LeasedTasks {
     Stop,
     Spare,
+    /// Only parked tasks are stopped: to their owner they are queued, and may wait for hours.
+    StopParked,
+}
+
+impl LeasedTasks {
+    fn spares(self, lease: &Lease) -> bool {
+        match self {
+            Self::Stop => false,
+            Self::Spare => true,
+            Self::StopParked => !lease.ahead || lease.start_ms.is_some(),
+        }
+    }
 }
 
 impl State {
@@ -114,7 +126,9 @@ impl Transition<'_> {
         };
 
         let spans = selected(job, &cancel.tasks);
-        let mut stopped = if cancel.only_unstarted {
+        let mut stopped = if cancel.only_unstarted && self.state.parks(id) {
+            self.stop_spans(id, &spans, LeasedTasks::StopParked)
+        } else if cancel.only_unstarted {
             self.stop_spans(id, &spans, LeasedTasks::Spare)
         } else {
             self.stop(id, &spans)
@@ -243,7 +257,8 @@ impl Transition<'_> {
             };
 
             match &mut record.phase {
-                Phase::Leased(_) | Phase::Ended(_) if leased == LeasedTasks::Spare => {}
+                Phase::Leased(lease) if leased.spares(lease) => {}
+                Phase::Ended(_) if leased != LeasedTasks::Stop => {}
                 Phase::Leased(lease) if lease.is_stopped_for_good() => stopped.asked_before += 1,
                 Phase::Leased(lease) => {
                     self.events.push(ask_to_kill(lease, key, kill));

@@ -160,6 +160,7 @@ impl Transition<'_> {
             return false;
         }
         let is_metered = self.state.has(Feature::Budgets);
+        let has_parking = self.state.has(Feature::Parking);
         let now_ms = self.state.time_ms;
 
         let job = self.state.attempt_job_mut(key);
@@ -167,6 +168,11 @@ impl Transition<'_> {
         let is_repeat = lease.start_ms.is_some();
         if is_repeat {
             return true;
+        }
+
+        // The time that a task has waited on its worker doesn't shorten its protection or its expected run.
+        if has_parking && lease.ahead {
+            lease.granted_ms = now_ms;
         }
 
         lease.start_ms = Some(started.start_time_ms);

@@ -87,6 +87,10 @@ impl State {
             }
             TaskState::Waiting => format!("{name} waits for other jobs{}", because(reasons)),
             TaskState::Queued => format!("{name} is queued{}", because(reasons)),
+            TaskState::Leased if is_held_ahead(job, ordinal) => format!(
+                "{name} is leased to worker `{}`, where it waits for another task to end",
+                task.worker
+            ),
             TaskState::Leased => format!(
                 "{name} is leased to worker `{}`, which has not started it yet",
                 task.worker
@@ -213,4 +217,10 @@ pub(crate) fn describe_end(
     } else {
         format!("{what} ({detail})")
     }
+}
+
+/// Whether a task has a lease that holds no capacity yet.
+fn is_held_ahead(job: &Job, ordinal: u32) -> bool {
+    let lease = job.records.get(&ordinal).and_then(|record| record.lease());
+    lease.is_some_and(|lease| lease.ahead)
 }

@@ -4,11 +4,14 @@
 //! A job is short when enough of its tasks have ended and they took less than 100 ms on average. Nothing is granted
 //! ahead on a worker that an earlier job could use: the short job would take every freed slot and starve the earlier
 //! job.
+//!
+//! The tasks of a staged job are granted ahead however long they run, on the stricter terms of module `parked`.
 
 use super::{
     Cursor, Planner, Worker,
     grants::{Allotment, FIRST_ALTERNATIVE, GrantKind},
     lanes::Head,
+    parked::Parking,
 };
 use crate::{job::Job, limits, resources::requirements::Requirements};
 
@@ -21,7 +24,7 @@ const MIN_MS: f64 = 0.5;
 
 impl<'s> Planner<'s> {
     /// Fills up what workers hold ahead, in the order of the queues, after all capacity was granted.
-    pub(super) fn grant_ahead(&mut self) {
+    pub(super) fn grant_ahead(&mut self, parking: &Parking<'s>) {
         // The positions of the workers that no earlier job is waiting for.
         let mut open_workers: Vec<usize> = (0..self.workers.len()).collect();
 
@@ -36,14 +39,12 @@ impl<'s> Planner<'s> {
                 }
                 self.spend_steps(1 + open_workers.len());
 
-                if let Some(tasks_per_slot) = tasks_ahead_per_slot(&head, self.job(head.job_id())) {
-                    self.fill_ahead(&head, &open_workers, tasks_per_slot);
+                if self.may_be_granted_ahead(&head) {
+                    self.fill_ahead(parking, &head, &open_workers);
                 }
 
                 let requirements = head.requirements();
-                let waits_for_workers = self.pending(&head) > 0
-                    && self.remaining_capacity(head.bucket, requirements.shape()) > 0;
-                if waits_for_workers {
+                if self.waits_for_workers(&head) {
                     // This job's remaining tasks come next, so later jobs get nothing on workers that it could use.
                     open_workers
                         .retain(|position| !could_use(&self.workers[*position], requirements));
@@ -54,29 +55,70 @@ impl<'s> Planner<'s> {
         }
     }
 
-    /// Grants tasks of a head ahead of need, on those of the `open_workers` that are running low.
-    fn fill_ahead(&mut self, head: &Head<'s>, open_workers: &[usize], tasks_per_slot: f64) {
-        let available = u64::from(self.pending(head))
-            .min(self.allowance(head, head.requirements().shape()))
-            .min(self.tasks_left as u64);
+    /// Whether a head has tasks left that its limits allow to start.
+    pub(super) fn waits_for_workers(&self, head: &Head<'s>) -> bool {
+        let shape = head.requirements().shape();
+        self.pending(head) > 0 && self.remaining_capacity(head.bucket, shape) > 0
+    }
 
-        let mut allotments = Vec::new();
-        for &position in open_workers {
-            let worker = &self.workers[position];
-            let tasks = top_up(worker, head.requirements(), tasks_per_slot);
-            if tasks > 0 && self.takes_tasks_ahead(worker, head) {
-                allotments.push(Allotment {
-                    worker: position,
-                    tasks,
-                });
-            }
-        }
+    /// Whether a head has tasks left that could wait behind another task of their job.
+    fn may_be_granted_ahead(&self, head: &Head<'s>) -> bool {
+        let job = self.job(head.job_id());
+        let requirements = head.requirements();
+
+        let is_plain = head.grown.is_none()
+            && requirements.shapes.len() == 1
+            && requirements.licenses.is_empty();
+        let has_workers = job.counts.active() > 0 || self.job_grants.contains_key(&head.job_id());
+        is_plain && has_workers && !job.settings.at_most_once && self.pending(head) > 0
+    }
+
+    /// Grants tasks of a head ahead of need, on those of the `open_workers` that are running low.
+    fn fill_ahead(&mut self, parking: &Parking<'s>, head: &Head<'s>, open_workers: &[usize]) {
+        let short_tasks = short_tasks_per_slot(self.job(head.job_id()));
+        let mut available = u64::from(self.pending(head)).min(self.tasks_left as u64);
+
+        let mut allotments = if self.state.parks(head.job_id()) {
+            available = available.min(self.parkable_tasks(parking, head));
+            self.parking_allotments(parking, head, open_workers, short_tasks.unwrap_or(1.0))
+        } else if let Some(tasks_per_slot) = short_tasks {
+            self.short_allotments(parking, head, open_workers, tasks_per_slot)
+        } else {
+            return;
+        };
+
+        available = available.min(self.allowance(head, head.requirements().shape()));
         share_evenly(&mut allotments, available as usize);
 
         for allotment in &allotments {
             self.workers[allotment.worker].ahead += allotment.tasks;
         }
         self.hand_out(head, &allotments, FIRST_ALTERNATIVE, GrantKind::Ahead);
+    }
+
+    /// The tasks of a short job that each of the `open_workers` lacks.
+    fn short_allotments(
+        &self,
+        parking: &Parking<'s>,
+        head: &Head<'s>,
+        open_workers: &[usize],
+        tasks_per_slot: f64,
+    ) -> Vec<Allotment> {
+        let mut allotments = Vec::new();
+
+        for &position in open_workers {
+            let worker = &self.workers[position];
+            let tasks = top_up(worker, head.requirements(), tasks_per_slot);
+
+            // A chain of short tasks would keep the slot that the state gives to an older parked task.
+            if tasks > 0 && !parking.is_on(worker.session) && self.takes_tasks_ahead(worker, head) {
+                allotments.push(Allotment {
+                    worker: position,
+                    tasks,
+                });
+            }
+        }
+        allotments
     }
 
     /// Whether tasks of a head may wait on a worker.
@@ -113,12 +155,9 @@ impl<'s> Planner<'s> {
     }
 }
 
-/// The number of a head's tasks that make 100 ms of work for one slot; `None` if they aren't granted ahead.
-fn tasks_ahead_per_slot(head: &Head, job: &Job) -> Option<f64> {
-    let requirements = head.requirements();
-    let is_plain =
-        head.grown.is_none() && requirements.shapes.len() == 1 && requirements.licenses.is_empty();
-    if !is_plain || job.settings.at_most_once || job.runs.ends < PROVEN_ENDS {
+/// The number of a job's tasks that make 100 ms of work for one slot; `None` unless the job is short.
+fn short_tasks_per_slot(job: &Job) -> Option<f64> {
+    if job.runs.ends < PROVEN_ENDS {
         return None;
     }
 

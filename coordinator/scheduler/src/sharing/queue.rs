@@ -54,6 +54,8 @@ pub(crate) struct Load {
     pub queued: u64,
     /// Tasks with a lease.
     pub running: u64,
+    /// Those of them that are held ahead, and so wait for capacity on their workers.
+    pub ahead: u64,
     /// Capacity that they hold.
     pub used: Shape,
 }
@@ -62,9 +64,21 @@ impl Load {
     /// Counts a new lease. A lease held ahead takes no capacity yet.
     pub fn lease(&mut self, shape: &Shape, ahead: bool) {
         self.running += 1;
-        if !ahead {
+        if ahead {
+            self.ahead += 1;
+        } else {
             self.used.add(shape);
         }
+    }
+
+    /// The tasks that are shown as queued: all that wait for capacity, in the queue or on a worker.
+    pub fn shown_queued(&self) -> u64 {
+        self.queued + self.ahead
+    }
+
+    /// The tasks that are shown as running: those that hold capacity.
+    pub fn shown_running(&self) -> u64 {
+        self.running.saturating_sub(self.ahead)
     }
 
     /// This load with `count` more running tasks of a shape.
@@ -76,7 +90,9 @@ impl Load {
     /// Counts the end of a lease.
     pub fn end(&mut self, shape: &Shape, ahead: bool) {
         self.running -= 1;
-        if !ahead {
+        if ahead {
+            self.ahead = self.ahead.saturating_sub(1);
+        } else {
             self.used.subtract(shape);
         }
     }

@@ -619,6 +619,7 @@ impl State {
             let mut all = Load::default();
             for load in owners.values() {
                 (all.queued, all.running) = (all.queued + load.queued, all.running + load.running);
+                all.ahead += load.ahead;
                 all.used.add(&load.used);
             }
             equal("a queue's load agrees with the jobs", &queue.load, &all)?;

@@ -77,8 +77,8 @@ impl State {
             .flat_map(|queue| &queue.owners);
         owners.map(|(owner, load)| v1::QueueUse {
             owner: owner.to_string(),
-            queued: load.queued,
-            running: load.running,
+            queued: load.shown_queued(),
+            running: load.shown_running(),
             cpu_milli: load.used.cpu_milli,
             memory_mib: load.used.memory_mib,
             gpus: load.used.gpus.into(),
@@ -423,8 +423,8 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
             .map(used_of_late)
             .fold(0.0, f64::max),
         limits: Some(queue.limits),
-        queued: queue.load.queued,
-        running: queue.load.running,
+        queued: queue.load.shown_queued(),
+        running: queue.load.shown_running(),
         share: Resource::ALL.into_iter().map(share).fold(0.0, f64::max),
         quotas: queue.quotas.view(),
         uses: Vec::new(),

@@ -136,3 +136,59 @@ fn an_output_name_that_s3_rejects_fails_once() {
     }
     assert_eq!(grid.get("rejected/fine"), None);
 }
+
+#[test]
+fn the_next_task_is_prepared_ahead_and_starts_while_an_upload_waits() {
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 1,
+        ..Options::default()
+    });
+    let relay = relay(&grid);
+    until("the rules are at 10", SHORT_TIMEOUT, || {
+        grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(10)
+    });
+
+    grid.put("source", "staged\n");
+    let script = format!(
+        "echo {{index}} >> {work}/started; until [ -e {work}/go-{{index}} ]; do sleep 0.05; done; cp staged-input out",
+        work = grid.work().display()
+    );
+    let options = [
+        "--array=0-2",
+        "--in=s3://dev/source:staged-input",
+        "--out=out=s3://dev/ahead/{index}/",
+    ];
+    let id = grid.submit_shell(&options, &script);
+    let finish = |index: u32| fs::write(grid.file(&format!("go-{index}")), "").unwrap();
+
+    let copies = format!(
+        "grep -rlsx --include=staged-input staged {} | wc -l",
+        grid.state().display()
+    );
+    grid.wait_for_lines("started", 1, SHORT_TIMEOUT);
+    until("the second task has its input", SHORT_TIMEOUT, || {
+        grid.shell(&copies).stdout.trim() == "2"
+    });
+
+    // Without S3, the first task can't upload and the second could not download.
+    relay.set(Some(Outage::Refused));
+    finish(0);
+    grid.wait_for_lines("started", 2, SHORT_TIMEOUT);
+    assert_eq!(grid.job(id)["tasks"]["succeeded"], 0);
+    relay.set(None);
+
+    let has_task = |state: &str| grid.job(id)["tasks"][state] == 1;
+    until("the last task is parked", SHORT_TIMEOUT, || {
+        has_task("succeeded") && has_task("running") && has_task("leased")
+    });
+    grid.millgrid(["job", "hold", &id.to_string()]).ok();
+    until("the hold recalls it", SHORT_TIMEOUT, || has_task("queued"));
+
+    grid.millgrid(["job", "release", &id.to_string()]).ok();
+    finish(1);
+    finish(2);
+    grid.succeeds(id, SHORT_TIMEOUT);
+    assert_eq!(grid.lines("started"), ["0", "1", "2"]);
+    assert_eq!(grid.get("ahead/2/out").as_deref(), Some("staged\n"));
+}

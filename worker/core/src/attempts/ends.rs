@@ -143,7 +143,11 @@ impl Core {
     pub(crate) fn reused(&mut self, key: Key, manifest: Manifest) {
         let is_preparing = matches!(
             self.attempts.stage(&key),
-            Some(AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. })
+            Some(
+                AttemptState::Preparing { .. }
+                    | AttemptState::PreparingAhead { .. }
+                    | AttemptState::Parked { .. }
+            )
         );
         if !is_preparing {
             return;
@@ -229,7 +233,9 @@ impl Core {
 
     /// Ends an attempt whose environment could not be built. The build's output is its log.
     pub(crate) fn build_failed(&mut self, key: Key, failure: AttemptError, logs: Exit) {
-        let Some(AttemptState::Preparing { .. }) = self.attempts.stage(&key) else {
+        let Some(AttemptState::Preparing { .. } | AttemptState::Parked { .. }) =
+            self.attempts.stage(&key)
+        else {
             return;
         };
 
@@ -290,6 +296,7 @@ impl Core {
         let resources = attempt.resources;
 
         attempt.stage = AttemptState::Reported;
+        self.attempts.forget_parked(key);
         self.release_capacity(key, hold, &resources);
         true
     }
@@ -332,6 +339,7 @@ impl Core {
             return;
         };
         self.ended.insert(key);
+        self.attempts.forget_parked(key);
 
         let hold = attempt.stage.hold();
         let resources = attempt.resources;
@@ -339,6 +347,7 @@ impl Core {
             AttemptState::Waiting { .. } => {}
             AttemptState::Preparing { .. }
             | AttemptState::PreparingAhead { .. }
+            | AttemptState::Parked { .. }
             | AttemptState::Ready { .. } => {
                 self.effects.push(Effect::BreakOff { key });
                 self.release_capacity(key, hold, &resources);

@@ -51,6 +51,10 @@ impl Core {
         if let Some(max_grace_ms) = kill.max_grace_ms {
             self.set_bound(key, max_grace_ms);
         }
+
+        if cause == Cause::Preempted {
+            self.return_parked();
+        }
     }
 
     /// Reports the end of a killed attempt whose grant never arrived, or was lost with the previous agent. The grid
@@ -87,7 +91,9 @@ impl Core {
             AttemptState::Waiting { .. } | AttemptState::Ready { .. } => {
                 self.end_with(key, stopped_before_start(cause));
             }
-            AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
+            AttemptState::Preparing { .. }
+            | AttemptState::PreparingAhead { .. }
+            | AttemptState::Parked { .. } => {
                 self.effects.push(Effect::BreakOff { key });
                 self.end_with(key, stopped_before_start(cause));
             }
@@ -193,6 +199,7 @@ impl Core {
                 AttemptState::Waiting { .. }
                 | AttemptState::Preparing { .. }
                 | AttemptState::PreparingAhead { .. }
+                | AttemptState::Parked { .. }
                 | AttemptState::Ready { .. }
                 | AttemptState::Reported => {}
             }

@@ -2,7 +2,7 @@
 
 use proto::v1::AttemptKey;
 
-use crate::{State, job::Record, resources::shape::Shape};
+use crate::{Feature, State, job::Record, resources::shape::Shape};
 
 /// A lease that is about to get or lose its capacity.
 struct MovingLease {
@@ -102,13 +102,21 @@ impl State {
         holds.ahead.remove(&moving.ahead_entry());
         holds.used.add(&moving.shape);
 
+        let has_parking = self.has(Feature::Parking);
         let job = self.jobs.get_mut(moving.job_id).expect("it was found");
         let record = &mut job.records[&moving.ordinal];
-        record.lease_mut().expect("it was found").ahead = false;
+        let lease = record.lease_mut().expect("it was found");
+        lease.ahead = false;
+        if has_parking && lease.start_ms.is_none() {
+            lease.granted_ms = self.time_ms;
+        }
 
         let queue = &mut self.queues[&job.settings.queue];
         queue.count_usage(self.time_ms, self.half_life_ms);
-        queue.count(&job.settings.owner, |load| load.used.add(&moving.shape));
+        queue.count(&job.settings.owner, |load| {
+            load.ahead = load.ahead.saturating_sub(1);
+            load.used.add(&moving.shape);
+        });
     }
 
     /// Takes a lease's capacity from its session and its queue, so that the lease is held ahead.
@@ -124,7 +132,8 @@ impl State {
         let queue = &mut self.queues[&job.settings.queue];
         queue.count_usage(self.time_ms, self.half_life_ms);
         queue.count(&job.settings.owner, |load| {
-            load.used.subtract(&moving.shape)
+            load.ahead += 1;
+            load.used.subtract(&moving.shape);
         });
     }
 }

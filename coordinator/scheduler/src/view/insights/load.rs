@@ -66,8 +66,8 @@ impl State {
                 all => queue.load.used.amount(resource) as f64 / all as f64,
             };
             let values = [
-                (Metric::QueuedTasks, queue.load.queued as f64),
-                (Metric::RunningTasks, queue.load.running as f64),
+                (Metric::QueuedTasks, queue.load.shown_queued() as f64),
+                (Metric::RunningTasks, queue.load.shown_running() as f64),
                 (
                     Metric::OldestWaitSeconds,
                     wait(self.oldest_waiting_in(|queue| *queue == **name)),
