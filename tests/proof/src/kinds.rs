@@ -26,7 +26,7 @@ pub struct Kind {
 }
 
 /// One round of submits. The kinds that take two steps come early, so that a short run needn't wait for them.
-pub const KINDS: [Kind; 19] = [
+pub const KINDS: [Kind; 20] = [
     Kind {
         name: COST_LIMITED,
         options: &["--max-cost", "0.25"],
@@ -56,6 +56,12 @@ pub const KINDS: [Kind; 19] = [
         name: "array",
         options: &["--array", "0-7", "--in", "s3://dev/input:in"],
         script: "grep -qx given in",
+    },
+    // It has more tasks than the grid has slots, so some are prepared ahead.
+    Kind {
+        name: "staged",
+        options: &["--array", "0-11", "--in", "s3://dev/input:in"],
+        script: "sleep 0.5; grep -qx given in",
     },
     Kind {
         name: "sweep",

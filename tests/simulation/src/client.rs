@@ -6,7 +6,7 @@ use coordinator_core::CallId;
 use proto::internal::call_request::Request;
 use proto::v1::{
     CancelJobRequest, Cause, CreateQueueRequest, Dependency, DependencyCondition, GetJobRequest,
-    IndexRange, JobChange, JobSpec, ListTasksRequest, Output, QueueSettings, QuotaSettings,
+    IndexRange, Input, JobChange, JobSpec, ListTasksRequest, Output, QueueSettings, QuotaSettings,
     Resources, RetryJobRequest, RetryPolicy, RetryRule, SetHistoryRequest, SetJobRequest,
     SetLicenseRequest, SetQueueRequest, SetQuotaRequest, SubmitJobRequest, TaskArray,
 };
@@ -261,7 +261,7 @@ fn spec(id: &str, jobs: &[u64], random: &mut Random) -> JobSpec {
         ..RetryRule::default()
     };
     let millis = |millis: u64| Some(prost_duration(millis));
-    JobSpec {
+    let spec = JobSpec {
         name: id.to_owned(),
         priority: random.below(3) as i32,
         command: vec!["work".to_owned()],
@@ -327,6 +327,47 @@ fn spec(id: &str, jobs: &[u64], random: &mut Random) -> JobSpec {
             None
         },
         ..JobSpec::default()
+    };
+
+    if random.chance(100) {
+        return sweep(spec, random.between(8, 12));
+    }
+    spec
+}
+
+/// Turns a job into a staged array, with so much scratch space that it limits what a worker can prepare ahead.
+pub(crate) fn sweep(spec: JobSpec, tasks: u64) -> JobSpec {
+    let input = Input {
+        source: "s3://dev/in".to_owned(),
+        path: "in".to_owned(),
+        ..Input::default()
+    };
+    let output = Output {
+        glob: "*".to_owned(),
+        prefix: "s3://dev/out/".to_owned(),
+        ..Output::default()
+    };
+    let range = IndexRange {
+        first: 0,
+        last: tasks - 1,
+        step: 1,
+    };
+
+    JobSpec {
+        inputs: vec![input],
+        outputs: vec![output],
+        array: Some(TaskArray {
+            ranges: vec![range],
+            rows: None,
+        }),
+        resources: Some(Resources {
+            cpu_milli: 1_000,
+            memory_mib: 256,
+            scratch_gib: 2,
+            ..Resources::default()
+        }),
+        alternatives: Vec::new(),
+        ..spec
     }
 }
 

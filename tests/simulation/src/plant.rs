@@ -30,6 +30,8 @@ pub enum Plant {
     SessionsOutlive,
     /// A keeper starts at once what it was to start after another.
     KeeperHurries,
+    /// A worker never hears that a parked task is recalled.
+    RecallsLost,
     /// A keeper forgets the deadline of its session when its agent comes back.
     DeadlineForgotten,
     /// A replica that comes back has forgotten for whom it voted.

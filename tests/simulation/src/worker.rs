@@ -9,7 +9,7 @@ use worker_core::{
     keeper::{self, Now, Table},
 };
 
-use crate::member::wall;
+use crate::{member::wall, scratch::Scratch};
 
 /// The instance type of all workers, to which each pool gives its own price.
 pub(crate) const INSTANCE_TYPE: &str = "simulated";
@@ -50,6 +50,7 @@ pub(crate) struct Worker {
     pub(crate) processes: BTreeMap<Key, Process>,
     /// The number of processes the keeper can queue behind a running one; 0 or 1 for earlier releases.
     pub(crate) follows: usize,
+    pub(crate) scratch: Scratch,
 }
 
 /// A task's process.
@@ -92,6 +93,7 @@ impl Worker {
             forgetful: false,
             processes: BTreeMap::new(),
             follows: [keeper::CHAIN, keeper::CHAIN, 1, 0][number % 4],
+            scratch: Scratch::default(),
         }
     }
 
@@ -131,6 +133,10 @@ impl Worker {
     pub(crate) fn start_agent(&mut self, now_us: u64) {
         self.incarnation += 1;
         self.stream = None;
+        self.scratch = Scratch::default();
+
+        // The oldest release lacks this label, and so gets no parked tasks.
+        let task_inputs = (self.follows > 0).then_some((proto::inputs::LABEL, "on"));
         let labels = self
             .zone
             .into_iter()
@@ -145,6 +151,7 @@ impl Worker {
                 (proto::results::LABEL, "on"),
                 ("instance_type", INSTANCE_TYPE),
             ])
+            .chain(task_inputs)
             .chain(self.pool.as_ref().map(|_| ("machine", &*self.name)));
         let settings = Settings {
             pool: self.pool.as_deref().unwrap_or("local").to_owned(),

@@ -53,10 +53,11 @@ const PLANTS_IN_CI: [&str; 10] = [
 ];
 
 /// Each scenario, with its length in CI and under `soak`.
-const SCENARIOS: [(&str, [&str; 2], [&str; 2]); 5] = [
+const SCENARIOS: [(&str, [&str; 2], [&str; 2]); 6] = [
     ("shared-grid", ["--seeds", "3"], ["--seeds", "100"]),
     ("evictions", ["--seeds", "1"], ["--seeds", "20"]),
     ("fixed-demand", ["--seeds", "2"], ["--seeds", "100"]),
+    ("parking", ["--seeds", "1"], ["--seeds", "50"]),
     ("slots", ["--slots", "10"], ["--slots", "1000"]),
     ("wrong-clock", ["--seeds", "1"], ["--seeds", "10"]),
 ];

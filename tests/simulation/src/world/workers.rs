@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::internal::{Caller, Entry, WorkerReport, call_request, command};
 use proto::v1::{
     AttemptKey, Ended, Launch, Manifest, ManifestEntry, NodeReady, Report, ReportItem, Role,
-    report_item::Item,
+    coordinator_message::Message as ToWorker, report_item::Item,
 };
 use worker_core::{
     End, Exit, Input, KeptSession, Key, Task,
@@ -126,7 +126,11 @@ impl World {
         self.start_agent(worker);
     }
 
-    pub(super) fn tell_worker(&mut self, worker: usize, input: Input) {
+    pub(super) fn tell_worker(&mut self, worker: usize, mut input: Input) {
+        if self.plant == Some(Plant::RecallsLost) {
+            drop_recalls(&mut input);
+        }
+        self.workers[worker].scratch.note_input(&input);
         if let Input::NodeReady { key, .. } = &input {
             self.oracle.staged(*key);
         }
@@ -144,6 +148,7 @@ impl World {
 
     pub(super) fn worker_output(&mut self, worker: usize, output: worker_core::Effect) {
         use worker_core::Effect as Wanted;
+        self.check_scratch(worker, &output);
         match output {
             Wanted::Connect { stream, elsewhere } => self.connect(worker, stream, elsewhere),
             Wanted::Disconnect { stream } => {
@@ -498,6 +503,21 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         }
     }
 
+    /// Checks that the attempts that are prepared, run or upload never exceed a worker's scratch space together.
+    fn check_scratch(&mut self, worker: usize, effect: &worker_core::Effect) {
+        let one = &mut self.workers[worker];
+        one.scratch.note_effect(effect);
+
+        let used_gib = one.scratch.used_gib();
+        if used_gib > one.capacity.scratch_gib {
+            let detail = format!(
+                "{} uses {used_gib} GiB of scratch space: {:?}",
+                one.name, one.scratch
+            );
+            self.oracle.violated("I10", detail);
+        }
+    }
+
     pub(crate) fn process_ends(&mut self, worker: usize, key: Key, signalled: bool) {
         let processes = &mut self.workers[worker].processes;
         if processes
@@ -589,5 +609,14 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         };
         self.members[leader].send_to_replica(replication::Input::Propose(proposal));
         self.drive_member(leader);
+    }
+}
+
+/// Removes the recalls from a coordinator's message.
+fn drop_recalls(input: &mut Input) {
+    if let Input::Received { message, .. } = input
+        && let Some(ToWorker::Instructions(instructions)) = &mut message.message
+    {
+        instructions.recalls.clear();
     }
 }
