@@ -104,7 +104,7 @@ pub(crate) struct Attempts {
     /// Running attempts whose start is not reported yet, each with the time at which the report is due.
     young: VecDeque<Timer>,
     pub(crate) successors: Successors,
-    /// The job of the task that ended last, if that task succeeded within [`crate::timing::TINY_MS`].
+    /// The job of the task that ended last, if that task succeeded and was tiny.
     tiny_job: Option<u64>,
     /// Ends that are held back until the proof of their long logs is computed.
     unproven: BTreeMap<Key, Ended>,

@@ -4,8 +4,10 @@
 pub const UNANSWERED_MS: u64 = 7_000;
 /// A task that was granted ahead is returned if it can't start within this time.
 pub const AHEAD_TIMEOUT_MS: u64 = 500;
-/// While the tasks of a job end within this time, several of them are ordered behind each running one.
+/// A task is tiny if it ends within this time. While a job's tasks are, several are ordered behind each running one.
 pub const TINY_MS: u64 = 10;
+/// A task that uses no more CPU time than [`TINY_MS`] is still tiny if a busy machine stretches it to this time.
+pub const STRETCHED_TINY_MS: u64 = 50;
 /// Starts older than this are reported; shorter tasks carry their start in their end.
 pub const STARTED_AFTER_MS: u64 = 500;
 /// Unacknowledged items are sent again when no acknowledgement came for so long: a change of leader behind the
@@ -53,3 +55,9 @@ pub const FULL_DISK_RETURN_MS: u64 = 1_000;
 /// A session that was ended younger than this makes the next one wait: two workers of one name would otherwise end
 /// each other's sessions as fast as they can.
 pub const SHORT_SESSION_MS: u64 = 10_000;
+
+/// Whether a task with this run time and CPU time is tiny.
+pub(crate) fn is_tiny(run_ms: u64, cpu_ms: u64) -> bool {
+    let is_stretched = cpu_ms <= TINY_MS && run_ms <= STRETCHED_TINY_MS;
+    run_ms <= TINY_MS || is_stretched
+}

@@ -8,7 +8,7 @@ use crate::{
     timer::earliest,
     timing::{
         REPORT_BYTES, REPORT_DELAY_MS, REPORT_ITEMS, REPORTS_IN_FLIGHT, RESEND_AFTER_MS,
-        TINY_BACKLOG, TINY_MS, TINY_REPORT_DELAY_MS,
+        TINY_BACKLOG, TINY_REPORT_DELAY_MS, is_tiny,
     },
 };
 
@@ -196,7 +196,7 @@ fn is_tiny_success(item: &ReportItem) -> bool {
     };
     end.cause() == Cause::ExitCode
         && end.exit_code == 0
-        && end.run_ms <= TINY_MS
+        && is_tiny(end.run_ms, end.cpu_ms)
         && end.manifest.is_none()
 }
 
@@ -205,6 +205,7 @@ mod tests {
     use proto::v1::{AttemptKey, Ended, Manifest, Returned};
 
     use super::*;
+    use crate::timing::{STRETCHED_TINY_MS, TINY_MS};
 
     fn item(ordinal: u32) -> ReportItem {
         let attempt = Some(AttemptKey {
@@ -313,6 +314,25 @@ mod tests {
             (
                 ended(Ended {
                     run_ms: TINY_MS + 1,
+                    cpu_ms: TINY_MS + 1,
+                    ..tiny()
+                }),
+                2,
+                100,
+                REPORT_DELAY_MS,
+            ),
+            (
+                ended(Ended {
+                    run_ms: STRETCHED_TINY_MS,
+                    ..tiny()
+                }),
+                2,
+                100,
+                TINY_REPORT_DELAY_MS,
+            ),
+            (
+                ended(Ended {
+                    run_ms: STRETCHED_TINY_MS + 1,
                     ..tiny()
                 }),
                 2,

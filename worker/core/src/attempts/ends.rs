@@ -12,7 +12,7 @@ use super::{
 use crate::{
     AttemptError, Core, Effect, End, Exit, Key, details,
     reclaim::Reclaim,
-    timing::{DETAIL_BYTES, TINY_MS},
+    timing::{self, DETAIL_BYTES},
 };
 
 /// Whether the logs of an attempt that is over are still uploaded.
@@ -102,7 +102,7 @@ impl Core {
         attempt.amend_exit(&mut exit);
 
         let has_succeeded = kill.is_none() && is_success(&exit);
-        let is_tiny = has_succeeded && exit.run_ms <= TINY_MS;
+        let is_tiny = has_succeeded && timing::is_tiny(exit.run_ms, exit.cpu_ms);
         self.attempts.tiny_job = is_tiny.then_some(key.job);
 
         if has_succeeded && attempt.has_outputs {
