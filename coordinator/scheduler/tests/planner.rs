@@ -195,20 +195,20 @@ fn work_ahead_is_bounded_even_and_topped_up_in_large_pieces() {
     let planned = grid.plan(&Cursor::default(), 10_000);
     let granted = grid.grant(planned.grants);
     let by_session = |session: u64| granted.iter().filter(|(by, _)| *by == session).count();
-    // Tasks of 1 ms: one that runs and a hundred ahead.
-    assert_eq!((by_session(1), by_session(2)), (101, 101));
+    // Tasks of 1 ms: one that runs and 250 ahead.
+    assert_eq!((by_session(1), by_session(2)), (251, 251));
     let first: Vec<AttemptKey> = granted
         .iter()
         .filter(|(by, _)| *by == 1)
         .map(|(_, key)| *key)
         .collect();
-    grid.end(1, 9, &first[..40]);
+    grid.end(1, 9, &first[..100]);
     assert!(
         grid.plan(&Cursor::default(), 10_000).grants.is_empty(),
         "more than half is left"
     );
-    grid.end(1, 9 + 40, &first[40..60]);
-    assert_eq!(tasks_in(&grid.plan(&Cursor::default(), 10_000).grants), 60);
+    grid.end(1, 9 + 100, &first[100..130]);
+    assert_eq!(tasks_in(&grid.plan(&Cursor::default(), 10_000).grants), 130);
     grid.state.check().unwrap();
 }
 

@@ -18,7 +18,7 @@ pub const REPORTS_IN_FLIGHT: usize = 2;
 /// The batching delay: well below the 100 ms of work that are granted ahead, so that more comes in time.
 pub const REPORT_DELAY_MS: u64 = 40;
 /// The batching delay for successes of tiny tasks, whose log entry costs more CPU time than several of the tasks.
-pub const TINY_REPORT_DELAY_MS: u64 = 100;
+pub const TINY_REPORT_DELAY_MS: u64 = 150;
 /// The fewest waiting attempts with which [`TINY_REPORT_DELAY_MS`] applies.
 pub const TINY_BACKLOG: usize = 16;
 /// Most items of one report.

@@ -19,6 +19,11 @@ use crate::{job::Job, limits, resources::requirements::Requirements};
 const PROVEN_ENDS: u32 = 16;
 /// The work that a worker is granted ahead, in milliseconds.
 const AHEAD_MS: f64 = 100.0;
+/// The longest mean run time of tiny tasks. It allows for a busy machine, which stretches them.
+const TINY_MS: f64 = 30.0;
+/// The work that a worker is granted ahead in tiny tasks, whose log entries cost as much as they do. It is half of the
+/// time after which a worker returns a task.
+const TINY_AHEAD_MS: f64 = 250.0;
 /// The shortest assumed run time of a task: spawning alone takes that long.
 const MIN_MS: f64 = 0.5;
 
@@ -28,7 +33,15 @@ impl<'s> Planner<'s> {
         // The positions of the workers that no earlier job is waiting for.
         let mut open_workers: Vec<usize> = (0..self.workers.len()).collect();
 
-        for mut lane in self.lanes(&Cursor::default()).in_order() {
+        // Queues that compete take turns in smaller pieces, which keeps their shares even.
+        let lanes = self.lanes(&Cursor::default()).in_order();
+        let tiny_ahead_ms = if lanes.len() == 1 {
+            TINY_AHEAD_MS
+        } else {
+            AHEAD_MS
+        };
+
+        for mut lane in lanes {
             while let Some(head) = lane.pop() {
                 if open_workers.is_empty() || self.is_out_of_budget() {
                     return;
@@ -40,7 +53,8 @@ impl<'s> Planner<'s> {
                 self.spend_steps(1 + open_workers.len());
 
                 if self.may_be_granted_ahead(&head) {
-                    self.fill_ahead(parking, &head, &open_workers);
+                    let short_tasks = short_tasks_per_slot(self.job(head.job_id()), tiny_ahead_ms);
+                    self.fill_ahead(parking, &head, &open_workers, short_tasks);
                 }
 
                 let requirements = head.requirements();
@@ -73,9 +87,15 @@ impl<'s> Planner<'s> {
         is_plain && has_workers && !job.settings.at_most_once && self.pending(head) > 0
     }
 
-    /// Grants tasks of a head ahead of need, on those of the `open_workers` that are running low.
-    fn fill_ahead(&mut self, parking: &Parking<'s>, head: &Head<'s>, open_workers: &[usize]) {
-        let short_tasks = short_tasks_per_slot(self.job(head.job_id()));
+    /// Grants tasks of a head ahead of need, on those of the `open_workers` that are running low. A short job gets
+    /// `short_tasks` for each slot.
+    fn fill_ahead(
+        &mut self,
+        parking: &Parking<'s>,
+        head: &Head<'s>,
+        open_workers: &[usize],
+        short_tasks: Option<f64>,
+    ) {
         let mut available = u64::from(self.pending(head)).min(self.tasks_left as u64);
 
         let mut allotments = if self.state.parks(head.job_id()) {
@@ -155,8 +175,8 @@ impl<'s> Planner<'s> {
     }
 }
 
-/// The number of a job's tasks that make 100 ms of work for one slot; `None` unless the job is short.
-fn short_tasks_per_slot(job: &Job) -> Option<f64> {
+/// The number of a job's tasks that one slot is granted ahead; `None` unless the job is short.
+fn short_tasks_per_slot(job: &Job, tiny_ahead_ms: f64) -> Option<f64> {
     if job.runs.ends < PROVEN_ENDS {
         return None;
     }
@@ -165,7 +185,13 @@ fn short_tasks_per_slot(job: &Job) -> Option<f64> {
     if mean_ms >= AHEAD_MS {
         return None;
     }
-    Some(AHEAD_MS / mean_ms)
+
+    let work_ms = if mean_ms <= TINY_MS {
+        tiny_ahead_ms
+    } else {
+        AHEAD_MS
+    };
+    Some(work_ms / mean_ms)
 }
 
 fn could_use(worker: &Worker, requirements: &Requirements) -> bool {
