@@ -1,3 +1,3 @@
-# These pages are short, and would otherwise outrank the general ones for questions that name no engine.
+# These pages would otherwise outrank the general ones for questions that name no engine.
 search:
   boost: 0.5

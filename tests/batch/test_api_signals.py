@@ -164,7 +164,7 @@ def test_nodes_get_the_largest_shared_memory_of_all_ranges(api):
 
 
 def test_the_cromwell_page_lists_the_volumes_of_a_default_task():
-    page = (Path(__file__).parents[2] / "docs/batch/cromwell.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/batch/engines.md").read_text().split("## Cromwell\n")[1]
     listed = dict(re.findall(r'"[\w-]+=(/[\w/-]+)(:rw)?"', page))
     assert listed.get("/cromwell_root") == ":rw"
     for source in ("/usr/local/bin/fetch_and_run.sh", "/usr/local/aws-cli", "/var/lib/cloud/data/instance-id"):

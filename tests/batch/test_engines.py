@@ -1,4 +1,4 @@
-"""Workflow engines as they come from PyPI, with the settings of their pages in `docs/batch/`."""
+"""Workflow engines as they come from PyPI, with the settings of `docs/batch/engines.md`."""
 
 import json
 import re
