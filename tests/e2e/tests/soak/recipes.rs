@@ -7,12 +7,12 @@ use test_needs::Need;
 
 #[test]
 fn the_pytorch_sweep_trains_a_model_for_each_learning_rate() {
-    follow_with_torch("pytorch-sweep", 2);
+    follow_with_torch("docs/recipes/pytorch-sweep.md", 2);
 }
 
 #[test]
 fn multi_node_training_resumes_after_a_spot_interruption() {
-    follow_with_torch("multi-node-spot", 3);
+    follow_with_torch("examples/multi-node-spot/README.md", 3);
 }
 
 #[test]
@@ -21,27 +21,27 @@ fn the_sample_sheet_is_measured_with_a_conda_tool_and_merged() {
         return;
     }
 
-    follow("sample-sheet", 1, None);
+    follow("docs/recipes/sample-sheet.md", 1, None);
 }
 
 #[test]
 fn the_nightly_report_sums_the_overdue_invoices() {
-    follow("nightly-report", 1, None);
+    follow("docs/recipes/nightly-report.md", 1, None);
 }
 
-fn follow_with_torch(recipe: &str, workers: u32) {
+fn follow_with_torch(page: &str, workers: u32) {
     match env::var_os("MILLGRID_TEST_TORCH_PYTHON") {
-        Some(python) => follow(recipe, workers, Path::new(&python).parent()),
+        Some(python) => follow(page, workers, Path::new(&python).parent()),
         None => test_needs::skip("PyTorch", "MILLGRID_TEST_TORCH_PYTHON is not set"),
     }
 }
 
-fn follow(recipe: &str, workers: u32, tools: Option<&Path>) {
+fn follow(page: &str, workers: u32, tools: Option<&Path>) {
     let grid = Grid::start(Options {
         workers,
         cpus: 1,
         default_state: true,
         ..Options::default()
     });
-    follow_pages(&grid, &[&format!("docs/recipes/{recipe}.md")], tools);
+    follow_pages(&grid, &[page], tools);
 }
