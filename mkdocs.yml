@@ -25,6 +25,10 @@ plugins:
   - meta
   - search
 
+# Generates reference/grpc.md, which is not in the repository.
+hooks:
+  - xtask/docs/hooks.py
+
 markdown_extensions:
   - tables
   - toc:
@@ -51,38 +55,34 @@ nav:
       - quickstart.md
       - tutorial.md
       - concepts.md
-      - guarantees.md
-      - benchmarks.md
+  - Guide:
+      - guide/submitting.md
+      - guide/code.md
+      - guide/arrays.md
+      - guide/results.md
+      - guide/retries.md
+      - guide/monitoring.md
+      - guide/debugging.md
+      - guide/data.md
+      - guide/dependencies.md
+      - guide/job-files.md
+      - guide/images.md
+      - guide/checkpoints.md
+      - guide/multi-node.md
+      - guide/schedules.md
+      - guide/reuse.md
+      - guide/secrets.md
+      - guide/webhooks.md
+      - guide/dashboard.md
+      - guide/command-line.md
   - Recipes:
       - recipes/index.md
       - recipes/pytorch-sweep.md
-      - recipes/multi-node-spot.md
       - recipes/sample-sheet.md
       - recipes/nightly-report.md
       - recipes/metaflow.md
       - recipes/notebook.md
       - recipes/submitit.md
-  - Guide:
-      - guide/submitting.md
-      - guide/arrays.md
-      - guide/job-files.md
-      - guide/dependencies.md
-      - guide/retries.md
-      - guide/multi-node.md
-      - guide/schedules.md
-      - guide/code.md
-      - guide/results.md
-      - guide/data.md
-      - Buckets and S3 errors: guide/buckets.md
-      - guide/checkpoints.md
-      - guide/images.md
-      - guide/secrets.md
-      - guide/webhooks.md
-      - guide/reuse.md
-      - guide/monitoring.md
-      - guide/dashboard.md
-      - guide/debugging.md
-      - guide/command-line.md
   - Python:
       - python/jobs.md
       - python/functions.md
@@ -94,14 +94,7 @@ nav:
       - python/api.md
   - AWS Batch API:
       - batch/index.md
-      - batch/aws-cli.md
-      - batch/metaflow.md
-      - batch/airflow.md
-      - batch/snakemake.md
-      - batch/miniwdl.md
-      - batch/nextflow.md
-      - batch/prefect.md
-      - batch/cromwell.md
+      - batch/engines.md
       - batch/differences.md
   - Migrate:
       - migrate/slurm.md
@@ -110,13 +103,11 @@ nav:
       - migrate/hyperqueue.md
   - Deploy:
       - deploy/aws.md
-      - deploy/aws-check.md
-      - deploy/aws-options.md
       - deploy/aws-terraform.md
       - deploy/ec2-machines.md
-      - deploy/containers.md
       - deploy/ecs.md
       - deploy/kubernetes.md
+      - deploy/containers.md
       - deploy/self-managed.md
       - deploy/authentication.md
       - deploy/authorization.md
@@ -131,7 +122,6 @@ nav:
       - operate/monitoring.md
       - operate/events.md
       - operate/history.md
-      - operate/memory.md
       - operate/coordinators.md
       - operate/upgrades.md
       - operate/backup.md
@@ -144,20 +134,13 @@ nav:
       - reference/states.md
       - reference/task-environment.md
       - reference/job-file.md
-      - reference/jobs.md
-      - reference/arrays.md
-      - reference/projects.md
-      - reference/files.md
-      - reference/images.md
-      - reference/multi-node.md
-      - reference/schedules.md
-      - reference/inspecting.md
       - reference/configuration.md
       - reference/metrics.md
       - reference/limits.md
       - reference/grpc.md
-      - reference/upgrade-notes.md
       - reference/glossary.md
+      - guarantees.md
+      - benchmarks.md
   - Design:
       - design/replication.md
       - design/recovery.md
@@ -183,8 +166,6 @@ nav:
       - design/budgets.md
       - design/accounting.md
       - design/aws.md
-      - design/aws-up.md
-      - design/kubernetes.md
       - design/identity.md
       - design/python-calls.md
       - design/dashboard.md
