@@ -168,7 +168,7 @@ variable "owner_folders" {
 variable "with" {
   type        = set(string)
   default     = []
-  description = "The optional services to turn on: events, traces, accounting, accelerator and step-functions (docs/deploy/aws-options.md)."
+  description = "The optional services to turn on: events, traces, accounting, accelerator and step-functions (docs/deploy/aws.md)."
 }
 
 variable "event_routes" {

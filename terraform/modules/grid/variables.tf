@@ -432,7 +432,7 @@ variable "shared_limits" {
 variable "with" {
   type        = set(string)
   default     = []
-  description = "The optional services to turn on: events, traces, accounting, accelerator and step-functions (docs/deploy/aws-options.md)."
+  description = "The optional services to turn on: events, traces, accounting, accelerator and step-functions (docs/deploy/aws.md)."
 
   validation {
     condition     = length(setsubtract(var.with, ["events", "traces", "accounting", "accelerator", "step-functions"])) == 0

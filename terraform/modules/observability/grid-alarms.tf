@@ -17,7 +17,7 @@ locals {
     }
     memory = {
       metric = "StateMemory", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.memory_percent, minutes = 5
-      advice = "Jobs take over ${var.alarms.memory_percent}% of their memory limit. Enlarge the coordinators before submits are refused; see docs/operate/memory.md."
+      advice = "Jobs take over ${var.alarms.memory_percent}% of their memory limit. Enlarge the coordinators before submits are refused; see docs/operate/history.md."
     }
     certificate-expiry = {
       metric = "CertificateLeft", statistic = "Minimum", comparison = "LessThanThreshold", threshold = var.alarms.certificate_days * 86400, minutes = 3

@@ -1,4 +1,4 @@
-# A Lambda function that submits a job, and a state machine that waits for the job's end (docs/deploy/aws-options.md).
+# A Lambda function that submits a job, and a state machine that waits for the job's end (docs/deploy/aws.md).
 
 data "aws_caller_identity" "me" {}
 data "aws_partition" "this" {}
