@@ -44,8 +44,12 @@ def test_the_site_builds_with_its_diagrams(site):
     assert '<pre class="mermaid">' in (site / "concepts/index.html").read_text()
 
 
+def test_the_site_has_the_grpc_reference(site):
+    assert '<h3 id="jobservice">' in (site / "reference/grpc/index.html").read_text()
+
+
 def test_broken_links_and_forgotten_pages_fail_the_build(tmp_path):
-    (tmp_path / "mkdocs.yml").write_text(f"INHERIT: {ROOT / 'mkdocs.yml'}\nnav: [index.md]\n")
+    (tmp_path / "mkdocs.yml").write_text(f"INHERIT: {ROOT / 'mkdocs.yml'}\nhooks: []\nnav: [index.md]\n")
     (tmp_path / "docs").mkdir()
     (tmp_path / "docs/index.md").write_text("# Start\n\n[page](gone.md) [anchor](forgotten.md#nowhere)\n")
     (tmp_path / "docs/forgotten.md").write_text("# Forgotten\n")
