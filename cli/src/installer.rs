@@ -1,4 +1,4 @@
-//! `millgrid aws`, which installs a grid in an AWS account. `docs/design/aws-up.md` gives the reasons.
+//! `millgrid aws`, which installs a grid in an AWS account. `docs/design/aws.md` gives the reasons.
 
 mod account;
 mod addons;

@@ -1,5 +1,5 @@
 //! The Helm chart's admin pod, which keeps a grid's certificates and worker tokens in Secrets
-//! (`docs/design/kubernetes.md`).
+//! (`docs/design/containers.md`).
 //!
 //! Each round compares the Secrets with the configuration, and runs `millgrid` to create what is missing or outdated.
 

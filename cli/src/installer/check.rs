@@ -1,4 +1,4 @@
-//! The checks of `millgrid aws check`: what a grid assumes of AWS, and no emulator can confirm. `docs/design/aws-up.md`
+//! The checks of `millgrid aws check`: what a grid assumes of AWS, and no emulator can confirm. `docs/design/aws.md`
 //! gives the reasons.
 
 mod coordinators;

@@ -1,4 +1,4 @@
-//! A group whose machines are Kubernetes pods, made from a PodTemplate (`docs/design/kubernetes.md`).
+//! A group whose machines are Kubernetes pods, made from a PodTemplate (`docs/design/containers.md`).
 //!
 //! A pod's name follows from its machine's, so every call is idempotent. A worker's name depends on its key, so machines
 //! are listed by their own names.
