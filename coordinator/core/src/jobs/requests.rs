@@ -8,7 +8,6 @@ use proto::{
     },
     ranges::{Effort, Unselected},
     v1::{self, IndexRange},
-    wire::Wire,
 };
 use scheduler::{Feature, State, WorkKind};
 
