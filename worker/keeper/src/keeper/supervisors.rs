@@ -45,7 +45,6 @@ impl Supervisors {
         loop {
             self.reap();
             self.start_orders(shared, &mut stack);
-            shared.streams.make_pipes_ahead();
             process::await_child_signal();
         }
     }

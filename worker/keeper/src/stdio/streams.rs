@@ -55,23 +55,12 @@ const BATCH_DELAY: Duration = Duration::from_millis(2);
 const SMALL_ROUND_BYTES: usize = 16 << 10;
 /// The mode of a new log file, before the umask.
 const MODE: u32 = 0o644;
-/// The number of pipes that are made in advance: enough for two tasks that start at once.
-const UNUSED_PIPES: usize = 4;
 
 /// The pipes of all tasks.
 pub(crate) struct Streams {
     epoll: OwnedFd,
     all: Mutex<HashMap<u64, Arc<Pipe>>>,
     newest: AtomicU64,
-    /// Anonymous pipes for the next tasks. A pipe never serves two: a task may have passed it to a process that lives on.
-    unused: Mutex<Vec<PipeEnds>>,
-}
-
-/// A new pipe that is in the epoll set, and has no spool yet.
-struct PipeEnds {
-    number: u64,
-    reader: OwnedFd,
-    writer: OwnedFd,
 }
 
 /// Standard output and standard error of one task.
@@ -114,19 +103,7 @@ impl Streams {
             epoll,
             all: Mutex::default(),
             newest: AtomicU64::new(0),
-            unused: Mutex::default(),
         })
-    }
-
-    /// Makes pipes for the next tasks, so that their starts don't have to. A failure is left for a start to report.
-    pub fn make_pipes_ahead(&self) {
-        let missing = UNUSED_PIPES.saturating_sub(self.unused().len());
-        for _ in 0..missing {
-            let Ok(ends) = self.new_pipe(None) else {
-                return;
-            };
-            self.unused().push(ends);
-        }
     }
 
     /// Makes the pipes of a task.
@@ -155,19 +132,21 @@ impl Streams {
         times: times::Times,
         isolation: &Isolation,
     ) -> io::Result<Arc<Pipe>> {
-        let unused = match &name {
-            Some(_) => None,
-            None => self.unused().pop(),
-        };
-        let PipeEnds {
-            number,
-            reader,
-            writer,
-        } = match unused {
-            Some(ends) => ends,
-            None => self.new_pipe(name.as_ref())?,
+        let (reader, writer) = match &name {
+            Some(name) => named_pipe(name)?,
+            None => pipe_with(PipeFlags::CLOEXEC)?,
         };
         isolation.own(&writer)?;
+        // Only the read end is non-blocking: programs expect their writes to block.
+        fcntl_setfl(&reader, OFlags::NONBLOCK)?;
+
+        let number = self.newest.fetch_add(1, Ordering::Relaxed);
+        epoll::add(
+            &self.epoll,
+            &reader,
+            epoll::EventData::new_u64(number),
+            epoll::EventFlags::IN,
+        )?;
 
         let spool = Mutex::new(Spool {
             path: path.into(),
@@ -184,28 +163,6 @@ impl Streams {
         });
         self.all().insert(number, Arc::clone(&pipe));
         Ok(pipe)
-    }
-
-    fn new_pipe(&self, name: Option<&PathBuf>) -> io::Result<PipeEnds> {
-        let (reader, writer) = match name {
-            Some(name) => named_pipe(name)?,
-            None => pipe_with(PipeFlags::CLOEXEC)?,
-        };
-        // Only the read end is non-blocking: programs expect their writes to block.
-        fcntl_setfl(&reader, OFlags::NONBLOCK)?;
-
-        let number = self.newest.fetch_add(1, Ordering::Relaxed);
-        epoll::add(
-            &self.epoll,
-            &reader,
-            epoll::EventData::new_u64(number),
-            epoll::EventFlags::IN,
-        )?;
-        Ok(PipeEnds {
-            number,
-            reader,
-            writer,
-        })
     }
 
     /// Empties pipes for as long as the keeper lives, whether an agent is there or not.
@@ -261,10 +218,6 @@ impl Streams {
 
     fn all(&self) -> MutexGuard<'_, HashMap<u64, Arc<Pipe>>> {
         self.all.lock().expect("a panic ends the process")
-    }
-
-    fn unused(&self) -> MutexGuard<'_, Vec<PipeEnds>> {
-        self.unused.lock().expect("a panic ends the process")
     }
 }
 
