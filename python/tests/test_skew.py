@@ -14,7 +14,7 @@ from millgrid import DevClient
 from millgrid._config import Settings
 from millgrid._errors import Conflict
 from millgrid._grid import Grid
-from millgrid._skew import FIELDS, NEWEST_RULES, Rules
+from millgrid._skew import FIELDS, Rules
 from millgrid._wire import GET_HISTORY, PLAN_JOBS, SUBMIT_JOB, SUBMIT_JOBS, jobs
 
 RELEASED = [("image", 7), ("reuse", 7), ("outputs.stream", 7), ("checkpoint", 6), ("requeue_exit", 6), ("secrets", 5)]
@@ -65,13 +65,6 @@ def test_a_new_field_waits_for_the_rules_that_know_it(field: str, rules: int, mo
     for method, request in calls:
         grid.call(method, request)
     assert called[4:] == [GET_HISTORY, SUBMIT_JOB, SUBMIT_JOBS, PLAN_JOBS]
-
-
-def test_an_executor_learns_the_rules_before_its_first_job(client: DevClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client._grid._rules, "_followed", 0)
-    with client.executor() as executor:
-        assert executor.submit(abs, -1).result(60) == 1
-    assert client._grid._rules._followed >= NEWEST_RULES
 
 
 def test_a_grid_at_rules_9_refuses_what_needs_rules_10(

@@ -14,8 +14,6 @@ FIELDS: tuple[tuple[str, int, Callable[[jobs.JobSpec], bool]], ...] = NEW_FIELDS
 _VALUES: tuple[tuple[str, int, Callable[[jobs.JobSpec], bool]], ...] = (
     ("rows:", TASK_INPUTS_RULES, lambda spec: any(one.source.startswith("rows:") for one in spec.inputs)),
 )
-#: A grid that follows these rules knows all of them.
-NEWEST_RULES = max(rules for _, rules, _ in (*_VALUES, *FIELDS))
 
 
 class Rules:
@@ -30,9 +28,6 @@ class Rules:
         Raises:
             Conflict: A job has a field that some coordinator doesn't know.
         """
-        if self._followed >= NEWEST_RULES:
-            return
-
         for spec in _specs(request):
             for name, rules, is_used in (*_VALUES, *FIELDS):
                 if rules > self._followed and is_used(spec):

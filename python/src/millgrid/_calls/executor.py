@@ -28,7 +28,6 @@ from .. import _watch
 from .._errors import MillgridError, ResultLost
 from .._group import Group
 from .._notice import logger
-from .._skew import NEWEST_RULES
 from .._spec import add_rows
 from .._wire import CALLS_VARIABLE, RETRY_JOB, SUBMIT_JOB, jobs, request_id
 from . import payload, results, sizes
@@ -360,8 +359,6 @@ class GridExecutor(Executor):
                 fits += [worker.gpus // asked.gpus] if asked.gpus else []
                 slots += min(fits)
             slots = max(1, slots)
-            # Once the grid's version is known, the fields of each job need no check.
-            self._client._grid.follows(NEWEST_RULES)
             self._slots = (time.monotonic() + WORKERS_SECONDS, slots)
         return slots
 
