@@ -48,23 +48,6 @@ pub(super) struct Head {
     pub executable: bool,
 }
 
-impl Head {
-    /// Stands in for the head of an object of which only a range is read.
-    fn unknown() -> Self {
-        Self {
-            size: u64::MAX,
-            etag: String::new(),
-            checksum: None,
-            executable: false,
-        }
-    }
-
-    /// The ETag that each read must match, if it is known.
-    fn version(&self) -> Option<&str> {
-        Some(self.etag.as_str()).filter(|etag| !etag.is_empty())
-    }
-}
-
 /// A part on its way into the file.
 struct Part {
     /// The bytes of the object that aren't written yet.
@@ -166,8 +149,7 @@ impl Stage {
         }
     }
 
-    /// Fetches an immutable object, or only the bytes in `range`, into an empty file, bypassing the cache. The caller
-    /// must verify a range, since S3's checksum covers only the whole object.
+    /// Fetches an immutable object, or only the bytes in `range`, into an empty file, bypassing the cache.
     pub(super) async fn fetch_into(
         &self,
         object: &ObjectUrl,
@@ -175,12 +157,17 @@ impl Stage {
         file: &Arc<File>,
     ) -> Result<(), StageFailure> {
         let url = object.to_string();
-        let head = match range {
-            Some(_) => Head::unknown(),
-            None => self.head(object, None).await?,
-        };
+        let mut head = self.head(object, None).await?;
+
         let range = range.unwrap_or(0..head.size);
+        if range.end > head.size {
+            return Err(StageFailure::permanent(&url, "the object is too short"));
+        }
         let size = range.end - range.start;
+        if size < head.size {
+            // S3's checksum covers the whole object.
+            head.checksum = None;
+        }
 
         // The archive and its unpacked content both need space.
         check_space(file, size.saturating_mul(2))
@@ -337,7 +324,7 @@ impl Stage {
         let direct = self.try_read(
             "GET",
             object,
-            head.version(),
+            Some(&head.etag),
             (!asks_checksum).then_some(&range),
         );
         if let Some(response) = direct.await {
@@ -354,7 +341,7 @@ impl Stage {
                 .get_object()
                 .bucket(&object.bucket)
                 .key(&object.key)
-                .set_if_match(head.version().map(str::to_owned));
+                .if_match(&head.etag);
             let request = if asks_checksum {
                 request.checksum_mode(ChecksumMode::Enabled)
             } else {
