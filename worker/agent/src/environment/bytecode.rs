@@ -3,7 +3,7 @@
 //! The compiler is a [build](super::build) with the environment's interpreter, on a fresh copy of the project. It loads
 //! no code of the project or of its packages, and nothing that a task has written is ever used.
 
-use std::{fs::Metadata, time::Duration};
+use std::{fs::Metadata, path::PathBuf, time::Duration};
 
 use blake3::Hash;
 use tokio::time::timeout;
@@ -21,8 +21,16 @@ const SCRIPT: &str = include_str!("compile_project.py");
 const COMPILING_TASK: u32 = 3;
 /// The number of tasks after which a compilation that failed or was cancelled is tried again.
 const RETRY_INTERVAL: u32 = 256;
+/// The largest project that is compiled. The compiler needs a copy of its own, and larger projects are mostly data.
+const MAX_PROJECT_BYTES: u64 = 256 << 20;
 /// The longest that the compiling task is delayed.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Environment {
+    fn python(&self) -> PathBuf {
+        self.prefix().join("bin/python")
+    }
+}
 
 impl Environments {
     /// Puts the bytecode of the attempt's project into its working directory, and returns the metadata of the new files.
@@ -39,7 +47,8 @@ impl Environments {
         let is_unwanted = launch
             .variable("PYTHONDONTWRITEBYTECODE")
             .is_some_and(|value| !value.is_empty());
-        if is_unwanted {
+        let has_python = environment.python().symlink_metadata().is_ok();
+        if is_unwanted || !has_python || project.size > MAX_PROJECT_BYTES {
             return Vec::new();
         }
 
@@ -88,7 +97,7 @@ impl Environments {
 
         // These options keep the project, `site-packages` and its hooks out of the interpreter. The job's variables stay
         // out too, because other jobs get the result.
-        let python = environment.prefix().join("bin/python");
+        let python = environment.python();
         let arguments = ["-I", "-S", "-B", "-c", SCRIPT].map(str::to_owned);
         let launch = Launch {
             env: Vec::new(),

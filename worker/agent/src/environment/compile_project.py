@@ -1,4 +1,4 @@
-"""Compiles the modules below the working directory, without running any of them. Needs Python 3.7.
+"""Compiles the packages below the working directory, without running any of them. Needs Python 3.7.
 
 For each `.pyc` file, standard output gets the lengths of its path and of its content, as little-endian numbers of
 four bytes, and then both.
@@ -21,11 +21,15 @@ CHECKED_HASH = struct.pack("<I", 0b11)
 
 
 def modules() -> "list[str]":
-    """The paths of the modules, shallow ones first."""
+    """The paths of the modules in packages, shallow ones first.
+
+    Other directories may hold scripts that a task lists, and Python itself would put no `__pycache__` there.
+    """
     found = []
     for directory, directories, names in os.walk("."):
         directories[:] = [name for name in directories if not name.startswith(".")]
-        found += [os.path.join(directory, name)[len("./") :] for name in names if name.endswith(".py")]
+        if "__init__.py" in names:
+            found += [os.path.join(directory, name)[len("./") :] for name in names if name.endswith(".py")]
     return sorted(found, key=lambda path: (path.count("/"), path))
 
 
