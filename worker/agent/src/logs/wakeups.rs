@@ -17,11 +17,16 @@ use rustix::{
     fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags},
     io::Errno,
 };
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until, timeout},
+};
 use worker_core::Key;
 
 /// The longest wait without a watch: the directory doesn't exist yet, or the limits of inotify are used up.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The shortest wait for a write, so that a task that prints all the time doesn't cause a request for each line.
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The readers that wait for any attempt.
 #[derive(Debug, Default)]
@@ -36,7 +41,7 @@ struct Waiter {
     key: Key,
     /// The watch descriptor of the attempt's directory.
     watch: Option<i32>,
-    /// Dropping this wakes the reader.
+    /// A message means a write. Dropping it wakes the reader at once.
     sender: oneshot::Sender<()>,
 }
 
@@ -97,10 +102,15 @@ impl Wakeups {
 impl Wakeup {
     /// Returns when the spools may have changed.
     pub async fn wait(self) {
-        if self.is_watched {
-            let _ = self.receiver.await;
-        } else {
+        if !self.is_watched {
             let _ = timeout(POLL_INTERVAL, self.receiver).await;
+            return;
+        }
+
+        let earliest = Instant::now() + MIN_INTERVAL;
+        let has_written = self.receiver.await.is_ok();
+        if has_written {
+            sleep_until(earliest).await;
         }
     }
 }
@@ -114,7 +124,12 @@ fn deliver(inotify: &OwnedFd, waiters: &Mutex<Vec<Waiter>>) {
             Ok(event) if event.events().contains(ReadFlags::QUEUE_OVERFLOW) => {
                 lock(waiters).clear()
             }
-            Ok(event) => lock(waiters).retain(|waiter| waiter.watch != Some(event.wd())),
+            Ok(event) => {
+                let is_watching = |waiter: &mut Waiter| waiter.watch == Some(event.wd());
+                for waiter in lock(waiters).extract_if(.., is_watching) {
+                    let _ = waiter.sender.send(());
+                }
+            }
             Err(Errno::INTR) => {}
             Err(error) => {
                 tracing::error!("can't watch logs any more, so their readers lag: {error}");
