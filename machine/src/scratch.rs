@@ -2,6 +2,8 @@
 //!
 //! Several instance stores are joined by the kernel's RAID 0: a worker has one scratch directory, and one task may need
 //! more room than one disk has. RAID 0 risks little: data on instance stores is gone with the machine anyway.
+//!
+//! LVM would need more programs in the machine image.
 
 use std::path::PathBuf;
 

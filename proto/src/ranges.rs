@@ -19,6 +19,7 @@ pub const MAX_ARRAY_RANGES: usize = 10_000;
 pub const MAX_INDEX: u64 = (1 << 53) - 1;
 /// One request's budget for comparing ranges, in divisions: a few milliseconds. Consecutive ranges use almost none of
 /// the budget; a thousand interleaved ranges use all of it.
+/// Refusing all interleaved ranges would be simpler, but would reject valid requests.
 const MAX_DIVISIONS: u64 = 1 << 19;
 /// The cost of intersecting two ranges with different steps, in divisions.
 const HARD: u64 = 32;

@@ -1,4 +1,7 @@
 //! `--target`: builds for Linux against an old glibc, with Zig as the C compiler and linker (`docs/design/builds.md`).
+//!
+//! Zig also compiles the C code of ring and mimalloc, so `bench` and `prove` need `--target` to measure the programs
+//! that are released.
 
 use std::{env, path::Path, process::Command};
 

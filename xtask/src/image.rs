@@ -1,4 +1,7 @@
 //! `cargo xtask image`: the container image, as an OCI archive (`docs/deploy/containers.md`).
+//!
+//! The base is unpacked from the packages of this machine's distribution, so its C library matches the programs, and it
+//! can be built for either architecture.
 
 mod layout;
 

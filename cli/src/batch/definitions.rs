@@ -98,6 +98,7 @@ pub async fn describe(call: &Call, request: DescribeJobDefinitions) -> ApiResult
 }
 
 /// The named revision if it is active, or without a number the newest active one.
+/// Definitions aren't cached, so a submit always sees the newest revision.
 pub async fn active(call: &Call, reference: &str) -> ApiResult<(u32, JobDefinition)> {
     let DefinitionRef { name, revision } = parse("jobDefinition", reference)?;
     let request = v1::ListDefinitionsRequest {

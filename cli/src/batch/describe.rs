@@ -1,4 +1,6 @@
 //! `DescribeJobs` and `ListTagsForResource`, and the summaries of `ListJobs`.
+//!
+//! Engines poll `DescribeJobs`, so it uses `InspectJobs`, which returns many jobs, and why they wait, in one call.
 
 use proto::v1;
 use serde_json::{Value, json};

@@ -93,6 +93,7 @@ pub fn of_job(
         .iter()
         .try_for_each(|dependency| add_dependency(&mut spec, dependency))?;
     add_variables(&mut spec);
+    // Older workers ignore this field. The job may still run on them, because that is better than waiting.
     spec.own_exit_code = true;
     spec.annotation = encode(json!(job)).into();
     let fits = spec.annotation.len() <= limits::ANNOTATION_BYTES;

@@ -18,6 +18,7 @@ pub enum Architecture {
 
 impl Architecture {
     /// The architecture of an EC2 instance type. Graviton has a `g` after the generation, as in `m7g` and `c6gn`.
+    /// It is read from the name, because Terraform needs the release archive before it can plan.
     pub fn of_type(instance_type: &str) -> Self {
         let family = instance_type.split('.').next().unwrap_or_default();
         let options = family

@@ -35,6 +35,7 @@ const BUILD_HINT: &str =
 type Contents = BTreeMap<&'static str, Vec<u8>>;
 
 /// All programs of a release, which Amazon Linux can run. They are never run on this machine.
+/// It may be a Mac, so every check reads their bytes instead.
 pub struct Programs {
     /// The path or URL that they were read from.
     pub origin: String,

@@ -293,6 +293,7 @@ pub async fn standard_vcpus_in_use(account: &Account) -> Result<u32, Failure> {
 
 /// The Spot pools whose quota is too low for a single machine, while that of On-Demand isn't. Each has the reason. The default
 /// pools of one quota stay together, so they are here only if none of them fits.
+/// Only the limit of the Spot quota counts, not its current use, because other people's instances come and go.
 pub async fn pools_without_spot(account: &Account, facts: &Facts) -> BTreeMap<String, String> {
     let mut limits = BTreeMap::new();
     let mut pools = BTreeMap::new();

@@ -185,6 +185,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Drains the outdated workers, which their pools then replace. Returns how many are left after `timeout`.
+    /// They are never terminated from here, so no task is lost.
     pub async fn workers(&self, step: &ProgressStep, timeout: Duration) -> Result<u64, Failure> {
         let grid = self.connection.grid().await?;
         let deadline = Instant::now() + timeout;

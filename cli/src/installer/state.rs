@@ -65,6 +65,7 @@ pub enum Phase {
     /// `up` is changing a running grid.
     Changing,
     /// `up` is turning optional services on or off, and then replaces the outdated coordinators.
+    /// They must be replaced because they read their settings only at boot.
     Reconfiguring,
     /// `up` is turning a small grid into a standard one.
     Growing,
@@ -180,6 +181,7 @@ impl StateDirectory {
     }
 
     /// Creates the directory if needed, makes it private, and locks it.
+    /// The lock is an `flock`, which ends with the process, so there is never a stale lock to remove.
     pub fn lock(&self) -> Result<Lock, Failure> {
         let opened =
             files::create_private_directory(&self.path).and_then(|()| File::open(&self.path));

@@ -256,6 +256,7 @@ impl Drop for TerraformProcess {
     fn drop(&mut self) {
         // A child that has been waited for has no ID any more.
         if let Some(group) = self.0.id().and_then(|id| Pid::from_raw(id as i32)) {
+            // After a single SIGINT, Terraform stops cleanly and saves its state.
             let _ = kill_process_group(group, Signal::INT);
         }
     }

@@ -44,6 +44,7 @@ pub struct Expression {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Question {
     /// The last two slots up to a time, and some after it. Firing waits for this answer.
+    /// Two are enough to find the newest missed slot and to detect a gap, however long an outage was.
     Window { expression: Expression, at_ms: i64 },
     /// Whether the expression is valid and fires after a time. The answer is that time as a slot, in whole seconds.
     Check { expression: Expression, at_ms: i64 },

@@ -1,4 +1,6 @@
 //! Chooses the next step for a volume from its state in EC2.
+//!
+//! No plan is stored, so a crash can't leave one half finished.
 
 use std::collections::BTreeMap;
 

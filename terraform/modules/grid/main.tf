@@ -171,6 +171,7 @@ module "security" {
 }
 
 # These services watch the whole account. Terraform destroys this first, and its refusal keeps them, with the key of Config's records.
+# A refusal is needed because Terraform 1.9 can't both manage a resource and forget it on `destroy`.
 resource "terraform_data" "account_services" {
   input = join(", ", [for service, is_on in var.watchmen : service if is_on])
 

@@ -46,6 +46,7 @@ resource "aws_subnet" "outward" {
 }
 
 # Coordinators believe what comes from here about a caller's address, so no machine may be in these subnets.
+# They exist even without a load balancer, so that adding one later changes no coordinator.
 resource "aws_subnet" "load_balancer" {
   for_each = local.zones
 

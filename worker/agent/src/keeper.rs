@@ -288,6 +288,7 @@ fn start(state_dir: &Path, is_first_try: bool) -> io::Result<JoinHandle<()>> {
 }
 
 /// Starts the program in a scope of its own, where a keeper in the agent's cgroup would keep systemd from restarting the agent.
+/// A second unit would work too, but everyone who writes their own units would have to add it.
 fn command(program: &Path, is_first_try: bool) -> Command {
     let Some((slice, service)) = worker_keeper::delegated_service() else {
         return Command::new(program);

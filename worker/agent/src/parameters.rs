@@ -15,6 +15,7 @@ const PARAMETER_LIFE: Duration = Duration::from_secs(60);
 pub struct Parameters {
     region: Option<String>,
     store: ParameterStore,
+    /// Cached by parameter and not by owner, because the worker's role reads it either way.
     recent: Recent<Option<String>, CallError>,
 }
 

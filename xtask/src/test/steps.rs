@@ -133,6 +133,7 @@ pub const STEPS: &[TestStep] = &[
 ];
 
 /// The steps of `cargo xtask test --quick`.
+/// Only what a step runs is built, so `clippy` here covers only the code that the unit tests compile.
 pub const QUICK: &[TestStep] = &[TIDY, FMT, RUFF, CLIPPY, UNITS];
 
 /// The steps of `cargo xtask soak`.

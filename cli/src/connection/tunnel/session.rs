@@ -66,6 +66,7 @@ impl Plugin {
     }
 
     /// Fails if the plugin is known to be older than AWS supports.
+    /// A session is tried even with such a plugin, because it may still work for an existing grid.
     pub fn check_version(&self) -> Result<(), Failure> {
         if self.version.is_empty() || self.version[..] >= OLDEST_SUPPORTED_VERSION[..] {
             return Ok(());

@@ -1,4 +1,6 @@
 //! RDS's root certificates, which no operating system trusts. Terraform passes them to the coordinators.
+//!
+//! `up` downloads them once into the user data, so that a coordinator's boot depends on no further service.
 
 use std::{fs, path::Path};
 

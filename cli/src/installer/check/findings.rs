@@ -78,6 +78,7 @@ impl Check {
     }
 
     /// A claim whose failure is only a warning.
+    /// This is for things that jobs don't need: an image may lack a Python version or the CloudWatch agent on purpose.
     pub fn optional(name: &'static str, claim: &'static str) -> Self {
         Self {
             weight: Weight::Optional,

@@ -39,6 +39,7 @@ const CANCEL_TIME: Duration = Duration::from_secs(45);
 const IN_USE: &str = "other jobs use the pool";
 
 /// Starts a job that keeps a machine of the pool until it is cancelled, and returns that machine's worker.
+/// A sleeping job leaves the pool's settings alone, and keeps the grid from stopping the machine between two checks.
 pub async fn launch(subject: &Subject, pool: &ChosenPool) -> Verdict<Worker> {
     let job_id = jobs::submit(subject, &pool.name, &["--", "sleep", "3600"]).await?;
     let grid = subject.grid().await?;

@@ -1,4 +1,7 @@
 //! Finds the programs: where the user says, or else where this program came from.
+//!
+//! A wheel with the programs of both architectures would need no search, but every user would then download programs
+//! that only a grid's admin needs.
 
 use std::{
     env, fs,

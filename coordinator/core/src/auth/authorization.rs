@@ -383,6 +383,7 @@ impl<'c> Rights<'c> {
     }
 
     /// The refusal of an action on a job, with the role that would allow it.
+    /// It may confirm that the job exists, because job ids are sequential and easy to guess anyway.
     fn refused_job(&self, action: Action, job: u64, owner: &str, queue: &str) -> Refusal {
         let verb = match action {
             Action::See => "see",

@@ -1,5 +1,8 @@
 //! Delayed starts. A job's start time counts as one more dependency, which is met when the leader says so: the rules
 //! read no clock.
+//!
+//! The start time is never compared with an entry's timestamp, even at the submit, because one wrong clock can decide
+//! that timestamp.
 
 use proto::{
     internal::EndDelays,

@@ -1,4 +1,6 @@
 //! `LoadAccounting`: writes a page of finished jobs to the accounting database, bypassing the outbox.
+//!
+//! A load therefore can't displace or delay the jobs that are ending now.
 
 use std::time::Duration;
 

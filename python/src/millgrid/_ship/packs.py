@@ -1,6 +1,6 @@
 """Joins the local files of single tasks into a few archives, and writes the index by which a worker finds each.
 
-`docs/design/shipping.md` has the format.
+`docs/design/shipping.md` gives the reasons, and `TaskFiles` in `spec.proto` the format.
 """
 
 from __future__ import annotations

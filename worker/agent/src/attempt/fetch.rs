@@ -173,6 +173,8 @@ impl Fetch {
             .await
             .map_err(stage_in_error)?;
 
+        // This must come before anything else is staged, so that an input which replaces a file of the project counts
+        // as an input.
         let found = ProjectFiles::find(work, outputs).await;
         found.map_err(|error| system("list the project's files", &error))
     }

@@ -58,6 +58,7 @@ pub struct Ready {
     /// The key under which the attempt's outputs are to be recorded for reuse; empty: they aren't.
     pub reuse_key: Bytes,
     /// For a job with `reuse`: why the task runs.
+    /// It travels with the manifest, so it doesn't use up the job's budget for the details of failures.
     pub not_reused: String,
     /// The owner's quota before the start, if the attempt's end needs it.
     pub quota: Option<ResultQuota>,

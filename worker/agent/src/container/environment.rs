@@ -39,6 +39,7 @@ const SYSTEM_CAS: [&str; 3] = [
 const BUNDLED_CAS: &str = "share/ca-certificates.crt";
 
 /// Closes this process's environment and memory to tasks that run as the same user.
+/// The keeper doesn't need this, because it starts without the private variables.
 pub fn hide() -> io::Result<()> {
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }

@@ -11,6 +11,7 @@ use crate::files;
 
 const FILE: &str = "credentials.port";
 /// Only root can bind these, so no task takes the port while the agent restarts.
+/// A task that did take it couldn't use other tasks' tokens, and new tasks would get another port.
 const PRIVILEGED: Range<u16> = 911..988;
 
 /// The port of the previous agent.

@@ -3,6 +3,8 @@
 //! *Invariant*: to know the digest of a private layer is not enough to get it. Anybody can write a manifest that names any
 //! digest, so a stored layer is used only if it once came without credentials, for this owner, or from the repository whose
 //! manifest this job was allowed to read. Otherwise the job's own source has to deliver the bytes.
+//!
+//! Asking that source whether it has the layer would prove nothing, since any submitter can name a registry.
 
 use std::{
     fmt::Debug,

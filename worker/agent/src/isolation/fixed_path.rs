@@ -2,6 +2,8 @@
 //! on every node of a multi-node job, because MPI starts all ranks in the directory of node 0.
 //!
 //! The whole directory is mounted, with the home and `TMPDIR`: a rename from one mount to another would fail.
+//!
+//! A sandbox with this mount can't be reused for another task, so only the jobs that need the path get it.
 
 use std::{fs, io, os::unix::fs::symlink, path::Path};
 

@@ -180,6 +180,8 @@ fn confirm(
         };
         let is_unchanged = listeners_for(&sockets, target.ip()) == *listeners;
         // A debugger closes its listener as soon as it has accepted one connection.
+        // Until the connection is accepted, or if tasks run as the worker, it is enough that the listeners are
+        // unchanged.
         let is_own = match (peer.inode, task.user) {
             (0, _) => is_unchanged,
             (inode, 0) => is_unchanged || inodes_of(task).contains(&inode),

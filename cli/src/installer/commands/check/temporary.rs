@@ -1,4 +1,6 @@
 //! `millgrid aws check --new`: creates a grid, checks it, and deletes it whatever has happened.
+//!
+//! It runs the real `up` and `down`, because they are part of what is checked.
 
 use super::{Args, STOP_SIGNALS, completes};
 use crate::{

@@ -141,6 +141,7 @@ impl State {
                 continue;
             };
 
+            // These are wall-clock stamps. With `abs_diff`, a clock that jumps far back doesn't postpone the stop.
             if self.wall_ms.abs_diff(child.created_ms) < CHILD_WAIT_MS {
                 findings.has_young_children = true;
             } else {

@@ -197,6 +197,7 @@ impl<'s> Survey<'s> {
             return self.clear_limit(&reservation.holder, room);
         }
 
+        // Only the leader knows the zones of a group, so the first reservation in a zone without workers is made here.
         if reservation.is_none() && zones.iter().all(|zone| zone.all == 0) {
             self.reserve_in_offered_zone(&contender, &options);
         }

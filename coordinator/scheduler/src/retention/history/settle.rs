@@ -36,6 +36,7 @@ impl State {
     }
 
     /// Notes a job that has moved to the history in its owner's jobs that it depends on, so that their retries can name it.
+    /// An archived job's dependencies are no longer in the state, so a retry couldn't find it otherwise.
     fn note_archived_dependent(&mut self, id: u64, job: &Job) {
         for edge in job.after() {
             let awaited = self.jobs.get(edge.job);

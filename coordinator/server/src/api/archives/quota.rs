@@ -87,6 +87,7 @@ pub(super) async fn begin_upload(
 }
 
 /// The uploads, other than `own`, that don't fit into `remaining_quota`. Newer ones are kept first.
+/// An interrupted upload therefore never blocks a later one.
 fn excess<'a>(
     uploads: &'a [Upload],
     own: &str,

@@ -1,5 +1,7 @@
 //! A coordinator's own certificates, where its `cert` and `key` are those of a renewer: an authority that signs for this
 //! coordinator alone. Each has a new key, and is kept in memory only.
+//!
+//! A renewer uses the same two settings as an ordinary certificate, so a deployment needs no extra secret.
 
 use std::{net::IpAddr, ops::Range, time::Duration};
 

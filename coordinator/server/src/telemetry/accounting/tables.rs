@@ -82,6 +82,7 @@ impl Table {
 
     /// The statement by which a restored grid takes over those rows of another cluster that the JSON array `$1` is about to
     /// replace. Whatever such a row has beyond the restored state becomes its [`LOST_USAGE`].
+    /// The takeover changes the row's cluster id, so it happens only once.
     pub fn takeover_statement(&self) -> String {
         let Self { name, key, .. } = self;
         let inherited = |column: &str| format!("(item -> '{INHERITED}' ->> '{column}')::numeric");

@@ -64,6 +64,7 @@ fn replace(path: &Path, content: &[u8], user: u32) -> io::Result<()> {
 /// Covers `/proc/1` with links to the task's main process, which has that number under a container runtime.
 ///
 /// The real process 1 is a fork of the keeper, and stays hidden. The links give a task no access that it lacks without them.
+/// A freshly executed init would cost each task an `exec`, and would still not be the process that programs look for.
 pub(super) fn link_first_process(sandbox: &protocol::Sandbox, tenant: Tenant) -> io::Result<()> {
     // A sandbox that holds several tasks has no main process.
     let process = if sandbox.is_container(tenant) {

@@ -117,6 +117,7 @@ impl Init {
     }
 
     /// Kills all other processes of the namespace. An init with a tally lives on, to count them.
+    /// The kernel would discard their usage if the init died first.
     pub fn kill_others(&self) {
         self.killed.store(true, Ordering::SeqCst);
         let _ = pidfd_send_signal(

@@ -181,6 +181,7 @@ fn is_name(text: &str) -> bool {
 
 /// Whether a session name is one that AWS gives to a single machine: an instance id (`i-` and 17 hexadecimal digits; 8 until
 /// 2016), an ECS task id (32 digits), or `eks-CLUSTER-POD-UUID` of EKS Pod Identity.
+/// A worker's role admits only such names, so that two workers never share one.
 fn is_machine(session: &str) -> bool {
     let is_hex = |digits: &str| {
         digits
