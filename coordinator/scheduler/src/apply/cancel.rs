@@ -244,6 +244,7 @@ impl Transition<'_> {
 
             match &mut record.phase {
                 Phase::Leased(_) | Phase::Ended(_) if leased == LeasedTasks::Spare => {}
+                // An eviction isn't final: the next arm replaces it, so that the task doesn't run again.
                 Phase::Leased(lease) if lease.is_stopped_for_good() => stopped.asked_before += 1,
                 Phase::Leased(lease) => {
                     self.events.push(ask_to_kill(lease, key, kill));
