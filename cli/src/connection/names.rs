@@ -82,8 +82,8 @@ fn own_jobs(name: &str) -> ListJobsRequest {
 fn not_found(name: &str) -> Failure {
     let message = format!("you have no job named `{name}`");
 
-    // A word such as `42.9-0` is more likely a wrong selector than a name.
-    let first_part = name.split(['.', ':', '#']).next().unwrap_or_default();
+    // A word such as `42.9-0`, or Slurm's `42_7`, is more likely a wrong selector than a name.
+    let first_part = name.split(['.', ':', '#', '_']).next().unwrap_or_default();
     let is_like_selector =
         first_part == "last" || first_part.bytes().all(|byte| byte.is_ascii_digit());
     if is_like_selector && let Err(problem) = Selector::numbered(name) {

@@ -104,7 +104,7 @@ pub fn with_help(error: &clap::Error, command: &Command, arguments: &[String]) -
             format!("did you mean `job {verb}`?")
         }
         _ if error.kind() == ErrorKind::UnknownArgument && lacks_separator => {
-            format!("{hint} (the command to run and its options go after `--`)")
+            format!("the command to run and its options go after `--`; otherwise, {hint}")
         }
         _ => hint,
     };

@@ -245,7 +245,7 @@ job_options! {
         #[arg(long, env = "MILLGRID_SUBMIT_WEBHOOK", hide_env = true, value_parser = pairs::webhook, value_name = "SOURCE", help_heading = "Job")]
         #[serde(with = "One::<WebhookSource>")]
         webhook: Option<String> => webhook,
-        /// Working directory on the worker [default: a new one for each attempt]
+        /// Working directory on the worker [default: a new one for each attempt; on a local grid, `run` without files starts in yours]
         #[arg(long, env = "MILLGRID_SUBMIT_CHDIR", hide_env = true, value_name = "DIR", help_heading = "Environment")]
         #[schemars(pattern(r"^/|\{"))]
         chdir: Option<String> => chdir,

@@ -29,9 +29,17 @@ pub fn of_script(name: &str, head: &str) -> Result<Option<(Request, Option<Strin
         .names()
         .map(|option| format!("--{option}"))
         .collect();
+    let names_log_file = ignored
+        .iter()
+        .any(|option| option == "--output" || option == "--error");
+    let advice = if names_log_file {
+        "; `millgrid logs JOB` prints the output"
+    } else {
+        ""
+    };
     let note = (!ignored.is_empty()).then(|| {
         format!(
-            "`{name}`: these options of its #SBATCH lines have no meaning here: {}",
+            "`{name}`: these options of its #SBATCH lines have no meaning here: {}{advice}",
             ignored.join(", ")
         )
     });

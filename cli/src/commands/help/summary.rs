@@ -46,11 +46,11 @@ const JOB_OPTIONS: &[Shown] = &[
     brief("image", "Run in this container image"),
     brief("env", "Set or pass on an environment variable"),
     brief("array", "Run a task for each {index}, e.g. 0-99"),
-    brief("sweep", "Run a task for each {NAME}, e.g. a,b,c or 1..9"),
+    brief("sweep", "Run a task for each {NAME}: a,b, 1..9, 0..1:0.1"),
     brief("each-csv", "Run a task for each row, with its {COLUMN}s"),
     keep("max-running"),
     brief("in", "Give tasks a local file, s3://... or job:41/"),
-    brief("out", "Keep these files for `millgrid fetch`"),
+    brief("out", "Files to keep for `fetch`; others are deleted"),
     keep("after"),
 ];
 

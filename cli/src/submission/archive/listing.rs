@@ -222,7 +222,7 @@ format!("files that may hold credentials are sent: {names}; list them in `.millg
         let names = names(self.fetched.iter())?;
         let line = line_to_leave_out(&self.root, self.fetched.first()?)?;
         Some(format!(
-            "the results of an earlier fetch are shipped with it, which defeats `--reuse`: {names}; to leave them out, {line}"
+            "the results of an earlier fetch are shipped with it, so each fetch changes the project: {names}; to leave them out, {line}"
         ))
     }
 
