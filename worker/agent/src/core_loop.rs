@@ -15,6 +15,7 @@ mod logs;
 mod mount_labels;
 mod nodes;
 mod outputs;
+mod parked;
 mod preparation;
 mod reclaim;
 mod spawn;
@@ -59,7 +60,7 @@ use crate::{
     isolation::users::Users,
     keeper::Keeper,
     logs::{cloudwatch::TaskLogs, spools::Spools},
-    machine::{self, disks::Disks},
+    machine::{self, disks::Disks, headroom::Headroom},
     node::Programs,
     session::{
         blobs::Blobs, connection::Coordinators, session_record::SessionRecord, stream::Stream,
@@ -169,6 +170,7 @@ struct Agent {
     /// The leftover logs, with their bundles, that are not yet matched against the keeper's list.
     left_logs: BTreeMap<Key, logs::BundledLog>,
     disks: Disks,
+    headroom: Headroom,
     /// `None` outside a container.
     oom_kills: Option<OomKills>,
     logged_wait: Option<effects::LoggedWait>,
@@ -250,6 +252,7 @@ impl Agent {
     /// Checks the disks, and does the other housekeeping that is due every [`DISK_CHECK_INTERVAL`].
     fn on_disk_timer(&mut self) {
         self.check_disk_space();
+        self.check_headroom();
         self.sweep_homes();
         self.stop_abandoned_builds();
 

@@ -3,6 +3,7 @@
 pub(crate) mod disks;
 pub(crate) mod gpu_driver;
 pub(crate) mod gpus;
+pub(crate) mod headroom;
 pub(crate) mod pythons;
 pub(crate) mod spot;
 
@@ -39,7 +40,12 @@ fn meminfo(name: &str) -> Option<u64> {
 
 /// Free space of the file system of a directory, in GiB.
 pub fn free_disk_gib(directory: &Path) -> u64 {
-    rustix::fs::statvfs(directory).map_or(0, |stat| (stat.f_bavail * stat.f_frsize) >> 30)
+    free_disk_bytes(directory) >> 30
+}
+
+/// Free space of the file system of a directory.
+pub fn free_disk_bytes(directory: &Path) -> u64 {
+    rustix::fs::statvfs(directory).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 /// Milliseconds since the Unix epoch.

@@ -34,6 +34,7 @@ mod requests;
 mod reuse;
 mod select;
 mod shipped;
+pub mod spare_space;
 mod sparse;
 pub mod staged_files;
 mod stale_uploads;

@@ -25,6 +25,7 @@ use proto::v1::{
 
 use bounds::Bound;
 use limits::Limit;
+use parked::Lookahead;
 
 use crate::{
     Adopted, AttemptError, Core, Effect, Exit, Key, Task,
@@ -47,7 +48,11 @@ enum AttemptState {
     /// Like `Preparing`, while the attempt waits for the slot of `after`.
     PreparingAhead { task: Arc<Task>, after: Key },
     /// The attempt waits for any slot, and is prepared meanwhile; left when there is capacity, by a return or by a kill.
-    Parked { task: Arc<Task>, is_prepared: bool },
+    /// `prepared_ms` is the time at which the preparation succeeded. If it fails, the attempt is `Waiting` again.
+    Parked {
+        task: Arc<Task>,
+        prepared_ms: Option<u64>,
+    },
     /// A node of a multi-node job is staged, and waits for the other nodes; left by the grid's start, a return or a kill.
     Ready { task: Arc<Task> },
     /// The keeper will start the attempt when `after` has ended; left on that exit, or when another slot is free.
@@ -88,6 +93,7 @@ struct Attempt {
     known_to_keeper: bool,
     /// The attempt has a directory.
     has_directory: bool,
+    lookahead: Lookahead,
 }
 
 #[derive(Debug, Default)]
@@ -145,6 +151,7 @@ impl Attempt {
             start: None,
             known_to_keeper: false,
             has_directory: false,
+            lookahead: Lookahead::None,
             stage: AttemptState::Waiting {
                 task: Arc::new(task),
             },
@@ -231,6 +238,7 @@ impl Attempts {
             start: None,
             known_to_keeper: true,
             has_directory: true,
+            lookahead: Lookahead::None,
         };
         self.all.insert(process.key, attempt);
 
@@ -415,6 +423,7 @@ impl Core {
 
     /// Gives free capacity to a queued attempt. An attempt that no longer waits for a slot needs nothing.
     fn begin(&mut self, key: Key) -> Result<(), NoCapacity> {
+        let needs_space = self.attempts.parked.front() == Some(&key) && self.needs_space(&key);
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return Ok(());
         };
@@ -434,10 +443,16 @@ impl Core {
 
         self.slots.take(&attempt.resources);
         attempt.has_directory = true;
+        attempt.lookahead = Lookahead::None;
         attempt.stage = AttemptState::Preparing {
             task: Arc::clone(&task),
         };
-        self.effects.push(Effect::Prepare { task });
+
+        if needs_space {
+            self.effects.push(Effect::PrepareAfterCleanup { task });
+        } else {
+            self.effects.push(Effect::Prepare { task });
+        }
         Ok(())
     }
 
@@ -464,10 +479,14 @@ impl Core {
             return self.give_back(key);
         }
 
+        if result.is_err() && self.attempts.was_prepared_ahead(&key) {
+            return self.prepare_at_turn(key);
+        }
+
         let (task, predecessor) = match self.attempts.stage(&key) {
             Some(AttemptState::Preparing { task }) => (Arc::clone(task), None),
             Some(AttemptState::PreparingAhead { task, after }) => (Arc::clone(task), Some(*after)),
-            Some(AttemptState::Parked { .. }) => return self.parked_prepared(key, result),
+            Some(AttemptState::Parked { .. }) => return self.parked_prepared(key),
             _ => return,
         };
 

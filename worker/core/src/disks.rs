@@ -25,6 +25,8 @@ pub(crate) struct Disks {
     full: String,
     /// The earliest time at which waiting attempts are returned again.
     return_ms: u64,
+    /// Whether a slot's files may take so much of the disk that there is no space to work ahead.
+    pub(crate) is_tight: bool,
 }
 
 impl Disks {
@@ -114,7 +116,7 @@ mod tests {
     fn a_full_disk_excuses_every_task_but_the_one_that_filled_it() {
         let disks = Disks {
             full: "/".to_owned(),
-            return_ms: 0,
+            ..Disks::default()
         };
         let killed = |detail: String| Ended {
             cause: Cause::Signal.into(),

@@ -44,6 +44,28 @@ pub enum Effect {
         /// The task to start.
         task: Arc<Task>,
     },
+    /// Like `Prepare`, for an attempt that has no slot yet. It fails if it needs more than a small part of the free space.
+    PrepareAhead {
+        /// The task to start.
+        task: Arc<Task>,
+        /// The number of slots that share this part.
+        slots: usize,
+    },
+    /// Like `Prepare`, once the files of all attempts that were discarded or cleared so far are gone.
+    PrepareAfterCleanup {
+        /// The task to start.
+        task: Arc<Task>,
+    },
+    /// Check that a prepared attempt may still have its secrets, and that they are unchanged; answered by `Prepared`.
+    ConfirmSecrets {
+        /// The task to start.
+        task: Arc<Task>,
+    },
+    /// Delete the files of a finished preparation, so that the attempt can be prepared again. Not answered.
+    Clear {
+        /// The attempt.
+        key: Key,
+    },
     /// Have the keeper start the process; answered by `Started` and `Exited`, or by `Exited` alone.
     Spawn {
         /// The task to start.

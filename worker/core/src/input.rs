@@ -172,6 +172,11 @@ pub enum Input {
         /// The disk and its free space, for display; empty: none.
         which: String,
     },
+    /// Tasks take so much of their disk that a slot may hold the files of only one, or no longer do.
+    TightDisk {
+        /// Whether that is so now.
+        is_tight: bool,
+    },
 }
 
 /// The session state that the keeper holds.

@@ -164,6 +164,7 @@ impl Core {
             Input::SpotNotice { ends_ms } => self.spot_notice(ends_ms),
             Input::FreeMemory { mib } => self.free_memory_mib = mib,
             Input::FullDisk { which } => self.disks_changed(which),
+            Input::TightDisk { is_tight } => self.disks.is_tight = is_tight,
             Input::Staging { staging } => self.staging = staging,
             Input::Usage { usage } => self.usage = usage,
         }

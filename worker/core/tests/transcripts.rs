@@ -20,6 +20,7 @@
 //! | `publish-ended 100.0.1` | the outputs are published; or a failure that is `passing` or `final` |
 //! | `spot-notice ends=1100` | the machine is taken back at this time |
 //! | `full-disk /s has 1 MiB left` | a disk is full; without words, none is any more |
+//! | `tight-disk` | tasks take much of the disk; `over`: no longer |
 //! | `up` | the stream to a coordinator is open |
 //! | `down` | the stream broke; `stay`: another coordinator would do no better |
 //! | `opened session=3 connection=3 applied=17 1.2.1` | the session stands; the grid doesn't know these attempts |
@@ -169,6 +170,9 @@ impl Player {
                     .iter()
                     .map(|key| adopted(*key, named.get(key.to_string().as_str()).copied()))
                     .collect(),
+            },
+            "tight-disk" => Input::TightDisk {
+                is_tight: !has("over"),
             },
             "keeper-lost" => Input::KeeperLost,
             "expired" => Input::Expired,
@@ -382,6 +386,12 @@ impl Player {
                 format!("keeper: session {session}/{connection} until {deadline_ms}ms")
             }
             Effect::Prepare { task } => format!("prepare {}", task.key),
+            Effect::PrepareAhead { task, .. } => format!("prepare {} ahead", task.key),
+            Effect::PrepareAfterCleanup { task } => {
+                format!("prepare {} after the cleanup", task.key)
+            }
+            Effect::ConfirmSecrets { task } => format!("confirm the secrets of {}", task.key),
+            Effect::Clear { key } => format!("clear {key}"),
             Effect::Spawn {
                 task,
                 session,
@@ -556,7 +566,9 @@ fn job(id: u64) -> GrantedJob {
         prefix: "s3://b/".into(),
         ..Default::default()
     };
+    let secret = (id == 150).then(|| ("KEY".to_owned(), "file:key".to_owned()));
     let spec = JobSpec {
+        secrets: secret.into_iter().collect(),
         outputs: if id >= 100 { vec![output] } else { Vec::new() },
         checkpoint: has_checkpoint(id).then(Default::default),
         requeue_exit: 85,

@@ -56,6 +56,7 @@ mod nodes;
 mod operations;
 mod outages;
 mod panics;
+mod parking;
 mod partitions;
 mod pools;
 mod preemption;

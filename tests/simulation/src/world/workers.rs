@@ -166,7 +166,10 @@ impl World {
                 let standing = KeptSession { session, connection, deadline_ms };
                 self.tell_keeper(worker, |keeper, now| keeper.set_session(standing, now));
             }
-            Wanted::Prepare { task } => {
+            Wanted::Prepare { task }
+            | Wanted::PrepareAhead { task, .. }
+            | Wanted::PrepareAfterCleanup { task }
+            | Wanted::ConfirmSecrets { task } => {
                 let delay_us = self.random.skewed(2_000_000);
                 let result = if self.random.chance(30) && !matches!(self.workload, Workload::Scripted) {
                     let cause = proto::v1::Cause::StageIn;
@@ -238,6 +241,7 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
             | Wanted::BreakOff { .. }
             | Wanted::BreakOffPublish { .. }
 | Wanted::DeleteCheckpoints { .. }
+            | Wanted::Clear { .. }
             | Wanted::Discard { .. }
             | Wanted::ReadLog { .. }
             | Wanted::Feed { .. }

@@ -20,6 +20,7 @@ use std::{
 };
 
 use rustix::fs::{AtFlags, Dir, DirEntry, unlinkat};
+use tokio::sync::oneshot;
 use worker_keeper::remove_tree;
 
 use crate::{files, isolation::task_user};
@@ -90,6 +91,8 @@ enum Garbage {
     Directory(PathBuf),
     /// The files in a folder of an attempt whose spools are still needed.
     Files(PathBuf),
+    /// Nothing: dropping the sender shows that all earlier items are deleted.
+    Marker { _sender: oneshot::Sender<()> },
 }
 
 impl Garbage {
@@ -101,6 +104,7 @@ impl Garbage {
             // A scratch directory belongs to its task, which can make it look like a spare.
             Self::Directory(directory) => remove(directory),
             Self::Files(folder) => empty_folder(folder),
+            Self::Marker { .. } => Ok(()),
         }
     }
 }
@@ -159,7 +163,17 @@ impl Sweeper {
         let _ = self.dirt.send(Garbage::Directory(directory));
     }
 
-    /// Deletes a directory of an earlier agent, likewise. Its name is free at once, since its attempt may be granted again.
+    /// Completes when all that was handed in so far is deleted.
+    pub fn caught_up(&self) -> impl Future<Output = ()> + use<> {
+        let (sender, receiver) = oneshot::channel();
+        let _ = self.dirt.send(Garbage::Marker { _sender: sender });
+
+        async move {
+            let _ = receiver.await;
+        }
+    }
+
+    /// Deletes a directory of an earlier agent or preparation, likewise. Its name is free at once, since its attempt may be granted again.
     pub fn sweep_leftover(&self, directory: PathBuf) {
         // No job has the number 0, and the next agent still takes the name for a leftover's.
         let aside = fs::symlink_metadata(&directory).and_then(|found| {

@@ -187,6 +187,9 @@ impl Agent {
             }
         }
 
+        if self.core.has_parked_attempts() {
+            self.check_headroom();
+        }
         self.step(Input::Exited { key, exit });
     }
 

@@ -12,7 +12,7 @@ use worker_keeper::protocol::{
     from_agent::Message as ToKeeper,
 };
 
-use super::{Agent, contact::OldKeeper};
+use super::{Agent, contact::OldKeeper, preparation::DiskAccess};
 use crate::{
     keeper,
     session::{session_record::SessionRecord, stream::Stream},
@@ -115,6 +115,10 @@ impl Agent {
 
             // The agent's own work for an attempt.
             Effect::Prepare { task } => self.prepare_if_keeper_can_run(task),
+            Effect::PrepareAhead { task, slots } => self.prepare_ahead(task, slots),
+            Effect::PrepareAfterCleanup { task } => self.prepare(task, DiskAccess::AfterCleanup),
+            Effect::ConfirmSecrets { task } => self.confirm_secrets(task),
+            Effect::Clear { key } => self.clear(key),
             Effect::StageOut { key } => self.stage_out(key),
             Effect::KeepFiles {
                 key,
@@ -199,7 +203,7 @@ impl Agent {
             // That keeper would drop the input. The pause makes the core return the unprepared attempt.
             self.pause_for_old_keeper();
         } else {
-            self.prepare(task);
+            self.prepare(task, DiskAccess::Full);
         }
     }
 

@@ -19,11 +19,23 @@ use crate::{
     image::ImageRequest,
     isolation::task_user::TaskUser,
     node::overrides,
+    stage::spare_space,
 };
+
+/// How a preparation treats the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DiskAccess {
+    /// It takes what it needs.
+    Full,
+    /// It fails if the inputs need more than this.
+    Limited { max_bytes: u64 },
+    /// It waits until the files of earlier attempts are deleted.
+    AfterCleanup,
+}
 
 impl Agent {
     /// Begins an attempt's preparation. It ends with [`Event::Prepared`], unless recorded outputs are reused.
-    pub(super) fn prepare(&mut self, task: Arc<Task>) {
+    pub(super) fn prepare(&mut self, task: Arc<Task>, disk: DiskAccess) {
         let key = task.key;
         let plan = self.launcher.plan(&overrides::job_of(&task));
         let directory = self.spools.directory(key);
@@ -58,12 +70,13 @@ impl Agent {
         };
 
         if !prepare::is_plain(&plan) {
-            return self.begin_fetch(task, plan, paths, ready);
+            return self.begin_fetch(task, plan, paths, ready, disk);
         }
 
         let prepared = Event::Prepared(key, Ok(ready));
-        if Destinations::are_checked(&plan) {
-            let checked = self.after_check(task, plan, std::future::ready(prepared));
+        if Destinations::are_checked(&plan) || disk == DiskAccess::AfterCleanup {
+            let preparation = self.with_disk(disk, std::future::ready(prepared));
+            let checked = self.after_check(task, plan, preparation);
             let quick = true;
             self.work_on(key, "checks its outputs' destinations", checked, quick);
         } else {
@@ -94,7 +107,14 @@ impl Agent {
     }
 
     /// Starts the rest of a preparation: the check of the destinations, the look-up for reuse, and then the fetch.
-    fn begin_fetch(&mut self, task: Arc<Task>, plan: Arc<Plan>, paths: AttemptPaths, ready: Ready) {
+    fn begin_fetch(
+        &mut self,
+        task: Arc<Task>,
+        plan: Arc<Plan>,
+        paths: AttemptPaths,
+        ready: Ready,
+        disk: DiskAccess,
+    ) {
         let key = task.key;
         let spec = plan.spec();
         let image =
@@ -137,8 +157,28 @@ impl Agent {
             None => fetch.run(ready).boxed(),
         };
 
+        let preparation = self.with_disk(disk, preparation);
         let checked = self.after_check(task, plan, preparation);
         self.work_on(key, activity, checked, quick);
+    }
+
+    fn with_disk<F: Future<Output = Event>>(
+        &self,
+        disk: DiskAccess,
+        preparation: F,
+    ) -> impl Future<Output = Event> + use<F> {
+        let cleanup = (disk == DiskAccess::AfterCleanup).then(|| self.sweeper.caught_up());
+        let max_bytes = match disk {
+            DiskAccess::Limited { max_bytes } => max_bytes,
+            DiskAccess::Full | DiskAccess::AfterCleanup => u64::MAX,
+        };
+
+        async move {
+            if let Some(cleanup) = cleanup {
+                cleanup.await;
+            }
+            spare_space::within(max_bytes, preparation).await
+        }
     }
 
     fn lookup(&mut self, task: &Arc<Task>, image: Option<Arc<ImageRequest>>) -> Lookup {

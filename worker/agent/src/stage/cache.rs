@@ -131,6 +131,11 @@ impl Cache {
         }
     }
 
+    /// The size of all objects, including those that are being fetched.
+    pub fn bytes(&self) -> u64 {
+        self.ledger().bytes
+    }
+
     /// Claims an object, waiting until no other task is fetching or placing it.
     pub async fn claim(&self, bucket: &str, key: &str, etag: &str) -> Claim<'_> {
         let name = blake3::hash([bucket, "\0", key, "\0", etag].concat().as_bytes())

@@ -24,7 +24,7 @@ use super::{
     checksum::Checksum,
     failure::{S3ErrorKind, trouble},
     object::ObjectUrl,
-    on_disk,
+    on_disk, spare_space,
 };
 use crate::{outage::Backoff, stage::progress};
 
@@ -115,8 +115,8 @@ impl Stage {
                 return Ok((claim, file));
             }
             let file = Arc::new(
-                claim
-                    .create(head.size)
+                spare_space::take(head.size)
+                    .and_then(|()| claim.create(head.size))
                     .map_err(|error| StageFailure::of_disk(&url, &error))?,
             );
             if head.executable {

@@ -15,7 +15,7 @@ use std::{
 use proto::v1::Archive;
 use tokio::task::spawn_blocking;
 
-use super::{Stage, StageFailure, cache::check_space, object::ObjectUrl};
+use super::{Stage, StageFailure, cache::check_space, object::ObjectUrl, spare_space};
 use crate::files;
 
 /// The place of an archive's bytes on S3.
@@ -85,6 +85,8 @@ impl Stage {
             proto::archives::PROJECT_PATH => "the shipped project".to_owned(),
             path => format!("the uploaded input `{path}`"),
         };
+        spare_space::take(archive.size).map_err(|error| StageFailure::of_disk(&subject, &error))?;
+
         let content = Box::pin(self.cached_archive(stored, archive)).await;
         let content = content.map_err(|failure| StageFailure {
             detail: format!("{subject}: {}", failure.detail),

@@ -11,6 +11,7 @@ use super::{
     cache::{Claim, check_space},
     connections::Allowance,
     download::digest,
+    spare_space,
 };
 use crate::{outage, stage::progress::Transfer};
 
@@ -88,6 +89,7 @@ impl Stage {
             let offset = size;
             let length = bytes.len() as u64;
             size += length;
+            spare_space::take(length).map_err(disk)?;
             claim.reserve(size);
             transfer.add(length);
             let write =

@@ -344,7 +344,11 @@ impl Core {
         let hold = attempt.stage.hold();
         let resources = attempt.resources;
         match attempt.stage {
-            AttemptState::Waiting { .. } => {}
+            AttemptState::Waiting { .. } => {
+                if attempt.has_directory {
+                    self.effects.push(Effect::Discard { key, logs: false });
+                }
+            }
             AttemptState::Preparing { .. }
             | AttemptState::PreparingAhead { .. }
             | AttemptState::Parked { .. }

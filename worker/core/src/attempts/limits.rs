@@ -62,7 +62,7 @@ impl Core {
 }
 
 /// The range that contains the keys of all attempts of a job.
-fn keys_of_job(job: u64) -> RangeInclusive<Key> {
+pub(super) fn keys_of_job(job: u64) -> RangeInclusive<Key> {
     let first = Key {
         job,
         ordinal: 0,

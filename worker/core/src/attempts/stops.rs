@@ -4,6 +4,7 @@ use proto::v1::{Cause, Kill, Resources, report_item::Item};
 
 use super::{
     Attempt, AttemptState, ends::end_without_exit, failed_files::spares_files, limits::Limit,
+    parked::Lookahead,
 };
 use crate::{AttemptError, Core, Effect, Key};
 
@@ -72,6 +73,7 @@ impl Core {
             start: None,
             known_to_keeper: false,
             has_directory: false,
+            lookahead: Lookahead::None,
         };
         self.attempts.all.insert(key, attempt);
 

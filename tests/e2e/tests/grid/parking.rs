@@ -1,0 +1,75 @@
+//! Preparing a task ahead changes nothing that the task sees, and takes no disk space that another needs.
+
+use std::fs;
+
+use e2e::{CommandLine, Grid, Machine, Options, until};
+
+use crate::SHORT_TIMEOUT;
+
+const DISK_MIB: u64 = 40;
+
+#[test]
+fn a_parked_task_gets_the_current_secret_and_waits_for_disk_space() {
+    let grid = Grid::start(Options {
+        workers: 0,
+        ..Options::default()
+    });
+    let config = format!("secrets_dir = {:?}", grid.work());
+    let Some(machine) = Machine::start_with_disk(&grid, "small", &config, DISK_MIB) else {
+        return;
+    };
+    until("the rules are at 10", SHORT_TIMEOUT, || {
+        grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(10)
+    });
+
+    changed_secret(&grid, &machine);
+    large_files(&grid);
+}
+
+fn changed_secret(grid: &Grid, machine: &Machine) {
+    grid.put("small", "small");
+    fs::write(grid.file("key"), "old").unwrap();
+    let script = format!(
+        "echo $KEY >> {work}/values; until [ -e {work}/go ]; do sleep 0.05; done",
+        work = grid.work().display()
+    );
+    let options = [
+        "--array=0-1",
+        "--cpus=2",
+        "--in=s3://dev/small:in",
+        "--secret=KEY=file:key",
+    ];
+    let id = grid.submit_shell(&options, &script);
+
+    let parked_input = machine.state().join(format!("tasks/{id}.1.1/work/in"));
+    grid.wait_for_lines("values", 1, SHORT_TIMEOUT);
+    until("the second task has its input", SHORT_TIMEOUT, || {
+        parked_input.exists() && grid.job(id)["tasks"]["running"] == 1
+    });
+    fs::write(grid.file("key"), "new").unwrap();
+    fs::write(grid.file("go"), "").unwrap();
+
+    grid.succeeds(id, SHORT_TIMEOUT);
+    assert_eq!(grid.lines("values"), ["old", "new"]);
+}
+
+/// The disk holds the files of one task, but not of two.
+fn large_files(grid: &Grid) {
+    for index in 0..3 {
+        grid.put(&format!("large/{index}"), vec![index; 14 << 20]);
+    }
+
+    let sweeps = [
+        ("--in=s3://dev/small:in", "head -c 22M /dev/zero > out"),
+        ("--in=s3://dev/large/{index}:in", "cp in out"),
+    ];
+    for (input, script) in sweeps {
+        let output = "--out=out=s3://dev/out/{job}/{index}/";
+        let id = grid.submit_shell(&["--array=0-2", "--cpus=2", input, output], script);
+
+        grid.succeeds(id, SHORT_TIMEOUT);
+        for task in grid.tasks(id) {
+            assert_eq!(task["attempt"], 1, "{script}: {task}");
+        }
+    }
+}
