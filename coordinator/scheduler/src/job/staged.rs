@@ -17,6 +17,8 @@ struct StagingFields {
     task_files: Option<Present>,
     #[prost(bool, tag = "170")]
     takes_input: bool,
+    #[prost(message, optional, tag = "240")]
+    checkpoint: Option<Present>,
     #[prost(message, optional, tag = "300")]
     image: Option<Present>,
     #[prost(message, optional, tag = "500")]
@@ -33,68 +35,97 @@ impl State {
     /// Whether a job's tasks that are granted ahead are parked: they wait until they are recalled, and not only briefly.
     pub fn parks(&self, job_id: u64) -> bool {
         let job = self.jobs.get(job_id);
-        self.has(Feature::Parking) && job.is_some_and(|job| is_staged(job.text.spec()))
+        self.has(Feature::Parking) && job.is_some_and(|job| can_be_parked(job.text.spec()))
     }
 }
 
-/// Whether an encoded spec is staged. Calls and interactive tasks never count: a client waits for each, wherever it runs.
-fn is_staged(spec: &[u8]) -> bool {
+impl StagingFields {
+    fn is_staged(&self) -> bool {
+        self.inputs.is_some()
+            || self.outputs.is_some()
+            || self.task_files.is_some()
+            || self.image.is_some()
+            || self.archives.is_some()
+            || self.python_environment.is_some()
+    }
+}
+
+/// Whether an encoded spec is staged, and its tasks come to no harm by waiting on a worker or by a recall.
+fn can_be_parked(spec: &[u8]) -> bool {
     let Ok(fields) = <StagingFields as Message>::decode(spec) else {
         return false;
     };
-    if fields.answers || fields.takes_input {
+
+    // A client waits for each call and each interactive task, wherever it runs.
+    let is_awaited = fields.answers || fields.takes_input;
+    if is_awaited || !fields.is_staged() {
         return false;
     }
 
-    fields.inputs.is_some()
-        || fields.outputs.is_some()
-        || fields.task_files.is_some()
-        || fields.image.is_some()
-        || fields.archives.is_some()
-        || fields.python_environment.is_some()
+    // A recall raises the attempt's number, which these jobs would take for a restart.
+    fields.checkpoint.is_none() && !names_attempt(spec)
+}
+
+/// Whether an encoded spec uses the attempt's number, as the jobs of the AWS Batch gateway and of `sbatch` do.
+fn names_attempt(spec: &[u8]) -> bool {
+    spec.utf8_chunks().any(|chunk| {
+        let text = chunk.valid();
+        text.contains("{attempt") || text.contains("MILLGRID_ATTEMPT")
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use proto::v1::JobSpec;
 
-    use super::is_staged;
+    use super::can_be_parked;
 
-    fn is_staged_with(change: fn(&mut JobSpec)) -> bool {
+    fn parks_with(change: fn(&mut JobSpec)) -> bool {
         let mut spec = JobSpec {
             command: vec!["work".to_owned()],
             ..JobSpec::default()
         };
         change(&mut spec);
-        is_staged(&spec.encode_to_vec())
+        can_be_parked(&spec.encode_to_vec())
     }
 
     #[test]
     fn the_tags_are_those_of_the_spec() {
-        assert!(!is_staged_with(|_| {}));
+        assert!(!parks_with(|_| {}));
 
-        assert!(is_staged_with(
-            |spec| spec.inputs = vec![Default::default(); 2]
-        ));
-        assert!(is_staged_with(|spec| spec.outputs.push(Default::default())));
-        assert!(is_staged_with(|spec| spec
-            .archives
-            .push(Default::default())));
-        assert!(is_staged_with(
-            |spec| spec.task_files = Some(Default::default())
-        ));
-        assert!(is_staged_with(|spec| spec.image = Some(Default::default())));
-        assert!(is_staged_with(
+        assert!(parks_with(|spec| spec.inputs = vec![Default::default(); 2]));
+        assert!(parks_with(|spec| spec.outputs.push(Default::default())));
+        assert!(parks_with(|spec| spec.archives.push(Default::default())));
+        assert!(parks_with(|spec| spec.task_files = Some(Default::default())));
+        assert!(parks_with(|spec| spec.image = Some(Default::default())));
+        assert!(parks_with(
             |spec| spec.python_environment = Some(Default::default())
         ));
 
-        assert!(!is_staged_with(|spec| {
+        assert!(!parks_with(|spec| {
             spec.image = Some(Default::default());
             spec.answers = true;
         }));
-        assert!(!is_staged_with(|spec| {
+        assert!(!parks_with(|spec| {
             spec.image = Some(Default::default());
             spec.takes_input = true;
+        }));
+    }
+
+    #[test]
+    fn a_job_that_would_notice_a_higher_attempt_is_not_parked() {
+        assert!(!parks_with(|spec| {
+            spec.image = Some(Default::default());
+            spec.checkpoint = Some(Default::default());
+        }));
+        assert!(!parks_with(|spec| {
+            spec.image = Some(Default::default());
+            spec.env
+                .insert("AWS_BATCH_JOB_ATTEMPT".into(), "{attempt}".into());
+        }));
+        assert!(!parks_with(|spec| {
+            spec.image = Some(Default::default());
+            spec.script = "echo $((MILLGRID_ATTEMPT - 1))".into();
         }));
     }
 }

@@ -4,10 +4,7 @@
 //! would give it the next free slot of its worker anyway. The same conditions decide on its grant and on its recall, so
 //! that the two don't take turns. A recall is not in the log: the worker returns the task, unless it has begun.
 
-use std::{
-    cell::OnceCell,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{cell::OnceCell, collections::BTreeMap};
 
 use proto::v1::AttemptKey;
 
@@ -23,6 +20,8 @@ use crate::{
 const MAX_RIVALS: usize = 64;
 /// The most tasks that are parked for a slot. A job may seem short only because its first tasks were reused.
 const MAX_TASKS_PER_SLOT: f64 = 16.0;
+/// A task isn't moved to an idle worker before it has been parked for this long. Most short tasks start by then.
+const MIN_STAY_MS: u64 = 1_000;
 
 /// A request to a worker to return a parked task.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -36,12 +35,20 @@ pub struct Recall {
 /// The leases that staged jobs hold ahead, at the beginning of a plan.
 #[derive(Debug, Default)]
 pub(super) struct Parking<'s> {
-    /// By job, the number of these leases on each session.
-    by_job: BTreeMap<u64, BTreeMap<u64, u64>>,
+    by_job: BTreeMap<u64, Vec<Holder<'s>>>,
     by_queue: BTreeMap<&'s str, u64>,
-    sessions: BTreeSet<u64>,
+    /// The sessions that hold any, in ascending order.
+    sessions: Vec<u64>,
     /// The first job of each bucket that still waits for workers.
     waiting: OnceCell<Vec<Head<'s>>>,
+}
+
+/// A session that holds leases of a staged job ahead.
+#[derive(Debug)]
+struct Holder<'s> {
+    session_id: u64,
+    session: &'s Session,
+    leases: u64,
 }
 
 /// The conditions under which a job's tasks may be parked, apart from those of a worker.
@@ -66,23 +73,20 @@ struct WaitingLease<'s> {
 
 impl Parking<'_> {
     pub fn is_on(&self, session: u64) -> bool {
-        self.sessions.contains(&session)
+        self.sessions.binary_search(&session).is_ok()
     }
 
     fn leases_of(&self, job_id: u64) -> u64 {
-        let by_session = self.by_job.get(&job_id);
-        by_session.map_or(0, |by_session| by_session.values().sum())
+        let holders = self.by_job.get(&job_id).into_iter().flatten();
+        holders.map(|holder| holder.leases).sum()
     }
 }
 
 impl State {
     /// Whether a session holds a lease ahead, which may have to be recalled although nothing is queued.
     pub(super) fn may_have_parked_tasks(&self) -> bool {
-        let has_leases = self.queues.iter().any(|(_, queue)| queue.load.running > 0);
-        let mut sessions = self.sessions.values();
-        has_leases
-            && self.has(Feature::Parking)
-            && sessions.any(|session| !session.holds.ahead.is_empty())
+        let mut queues = self.queues.iter();
+        self.has(Feature::Parking) && queues.any(|(_, queue)| queue.load.ahead > 0)
     }
 
     /// Whether a parked task has taken the capacity that was claimed on a session: no victim is left to free more. That
@@ -114,55 +118,82 @@ impl<'s> Planner<'s> {
         let mut parks = |job_id: u64| *known.entry(job_id).or_insert_with(|| state.parks(job_id));
 
         for (&session_id, session) in &state.sessions {
+            let ahead = &session.holds.ahead;
+            let Some([oldest_job, newest_job]) = outer_jobs_ahead(session) else {
+                continue;
+            };
             // Tiny tasks are never granted ahead beside parked ones, so their many leases need no look.
-            if !outer_jobs_ahead(session).any(&mut parks) {
+            if !parks(oldest_job) && !parks(newest_job) {
                 continue;
             }
-            parking.sessions.insert(session_id);
+            parking.sessions.push(session_id);
 
-            for &(_, job_id, _) in &session.holds.ahead {
+            let mut add = |job_id: u64, leases: u64| {
+                let holders = parking.by_job.entry(job_id).or_default();
+                match holders.last_mut() {
+                    Some(last) if last.session_id == session_id => last.leases += leases,
+                    _ => holders.push(Holder {
+                        session_id,
+                        session,
+                        leases,
+                    }),
+                }
+            };
+            if oldest_job == newest_job {
+                add(oldest_job, ahead.len() as u64);
+                continue;
+            }
+            for &(_, job_id, _) in ahead {
                 if parks(job_id) {
-                    let by_session = parking.by_job.entry(job_id).or_default();
-                    *by_session.entry(session_id).or_default() += 1;
+                    add(job_id, 1);
                 }
             }
         }
 
-        for (&job_id, by_session) in &parking.by_job {
+        for &job_id in parking.by_job.keys() {
             let queue: &'s str = &self.job(job_id).settings.queue;
-            *parking.by_queue.entry(queue).or_default() += by_session.values().sum::<u64>();
+            let leases = parking.leases_of(job_id);
+            *parking.by_queue.entry(queue).or_default() += leases;
         }
         parking
     }
 
     /// The parked tasks that may not stay where they are, after all capacity was granted.
     pub(super) fn recall_parked(&mut self, parking: &Parking<'s>) -> Vec<Recall> {
-        let state = self.state;
         let mut recalls = Vec::new();
+        if parking.by_job.is_empty() {
+            return recalls;
+        }
 
-        for (&job_id, by_session) in &parking.by_job {
+        let has_free_cpu = |position: &usize| self.workers[*position].free.cpu_milli > 0;
+        let with_free_cpu = Vec::from_iter((0..self.workers.len()).filter(has_free_cpu));
+
+        for (&job_id, holders) in &parking.by_job {
             let terms = self.terms(parking, job_id);
-            let mut idle_slots = self.idle_slots(job_id);
+            let mut idle_slots = self.idle_slots(job_id, &with_free_cpu);
 
-            for (&session_id, &leases) in by_session {
-                let Some(session) = state.sessions.get(&session_id) else {
-                    continue;
-                };
+            for holder in holders {
+                let Holder {
+                    session_id,
+                    session,
+                    ..
+                } = *holder;
+                let may_stay = terms
+                    .as_ref()
+                    .is_some_and(|terms| self.may_stay(terms, holder));
 
-                let may_stay = match &terms {
-                    Some(terms) => self.may_stay(terms, session_id, session, leases),
-                    None => false,
-                };
                 // A worker that isn't heard returns nothing, so idle slots are left to the tasks of others.
-                let is_heard = self.position_of(session_id).is_some();
-                if may_stay && (idle_slots == 0 || !is_heard) {
+                if may_stay && (idle_slots == 0 || self.position_of(session_id).is_none()) {
                     continue;
                 }
 
                 // The newest tasks go first, because the least was done for them.
                 let waiting = Vec::from_iter(waiting_leases(self.job(job_id), job_id, session));
-                let most = if may_stay { idle_slots } else { usize::MAX };
-                for lease in waiting.iter().rev().take(most) {
+                for lease in waiting.iter().rev() {
+                    if may_stay && (idle_slots == 0 || self.is_too_new_to_move(lease.lease)) {
+                        continue;
+                    }
+
                     idle_slots = idle_slots.saturating_sub(1);
                     recalls.push(Recall {
                         session: session_id,
@@ -174,37 +205,51 @@ impl<'s> Planner<'s> {
         recalls
     }
 
-    /// Whether a job's `leases` may go on waiting on a session.
-    fn may_stay(
-        &mut self,
-        terms: &Terms<'s>,
-        session_id: u64,
-        session: &Session,
-        leases: u64,
-    ) -> bool {
-        let job = terms.job;
-        let Some(oldest) = waiting_leases(job, terms.job_id, session).next() else {
-            return true;
-        };
+    /// Whether a lease is younger than [`MIN_STAY_MS`]. If so, another plan is made when it no longer is.
+    fn is_too_new_to_move(&mut self, lease: &Lease) -> bool {
+        let until_ms = lease.granted_ms.saturating_add(MIN_STAY_MS);
+        let is_too_new = self.state.time_ms < until_ms;
 
+        self.wake_at(is_too_new.then_some(until_ms));
+        is_too_new
+    }
+
+    /// Whether a job's leases may go on waiting on a session.
+    fn may_stay(&mut self, terms: &Terms<'s>, holder: &Holder) -> bool {
+        let job = terms.job;
         let has_lost_its_place = terms.needs_queued_task && job.counts.pending == 0;
-        if has_lost_its_place || oldest.lease.revision != job.revision() || !session.accepts() {
+        if has_lost_its_place || !holder.session.accepts() || self.is_outdated(terms, holder) {
             return false;
         }
 
-        if let Some(max_wait_ms) = terms.max_wait_ms {
-            let until_ms = oldest.lease.granted_ms.saturating_add(max_wait_ms);
-            if until_ms <= self.state.time_ms {
-                return false;
-            }
-            self.wake_at(Some(until_ms));
-        }
-
-        let Some(position) = self.position_of(session_id) else {
+        let Some(position) = self.position_of(holder.session_id) else {
             return true;
         };
         let worker = &self.workers[position];
-        leases <= scratch_for(job, worker) && self.is_next_on(terms, worker, session)
+        holder.leases <= scratch_for(job, worker) && self.is_next_on(terms, worker, holder.session)
+    }
+
+    /// Whether a job's oldest waiting lease on a session is of an earlier revision, or has waited for too long.
+    fn is_outdated(&mut self, terms: &Terms<'s>, holder: &Holder) -> bool {
+        let revision = terms.job.revision();
+        if revision == 0 && terms.max_wait_ms.is_none() {
+            return false;
+        }
+        let Some(oldest) = waiting_leases(terms.job, terms.job_id, holder.session).next() else {
+            return false;
+        };
+
+        let granted_ms = oldest.lease.granted_ms;
+        let until_ms = terms
+            .max_wait_ms
+            .map(|wait_ms| granted_ms.saturating_add(wait_ms));
+        let is_overdue = until_ms.is_some_and(|until_ms| until_ms <= self.state.time_ms);
+        if is_overdue || oldest.lease.revision != revision {
+            return true;
+        }
+
+        self.wake_at(until_ms);
+        false
     }
 
     /// The tasks of a head to park on each of the `open_workers`, so that `tasks_per_slot` wait for each slot of the job.
@@ -228,13 +273,13 @@ impl<'s> Planner<'s> {
             let Some(session) = self.state.sessions.get(&worker.session) else {
                 continue;
             };
-            if !can_park(head, worker, session) {
-                continue;
-            }
 
             let new_slots = new_slots.get(&worker.session).copied().unwrap_or(0);
             let tasks = missing_tasks(&terms, worker, session, new_slots, tasks_per_slot);
-            if tasks > 0 && self.is_next_on(&terms, worker, session) {
+            if tasks > 0
+                && can_park(head, worker, session)
+                && self.is_next_on(&terms, worker, session)
+            {
                 allotments.push(Allotment {
                     worker: position,
                     tasks,
@@ -259,14 +304,19 @@ impl<'s> Planner<'s> {
 
         // A limit on the number of tasks counts a parked one twice: as leased, and as about to run.
         let within_limits = terms.spare_tasks / 2;
-        if !terms.needs_queued_task {
+        if !terms.needs_queued_task && self.workers.len() == 1 {
             return within_limits;
         }
 
-        // As many tasks stay queued as are parked, so that few are parked when the queued ones run out.
+        // A task stays queued for each slot and for each parked task, so that few are recalled when the queue runs out.
         let pending = u64::from(self.pending(head));
-        let surplus = pending.saturating_sub(parking.leases_of(terms.job_id));
-        within_limits.min(surplus / 2)
+        let parked = parking.leases_of(terms.job_id);
+        let counts = &terms.job.counts;
+        let slots = u64::from(counts.active() + counts.pending).saturating_sub(pending + parked);
+
+        let beyond_slots = pending.saturating_sub(slots);
+        let beyond_parked = pending.saturating_sub(parked) / 2;
+        within_limits.min(beyond_slots).min(beyond_parked)
     }
 
     /// The terms on which a job's tasks may be parked; `None` if they may not.
@@ -417,13 +467,14 @@ impl<'s> Planner<'s> {
         })
     }
 
-    /// The number of a job's tasks that could start now in the capacity that this plan has left.
-    fn idle_slots(&self, job_id: u64) -> usize {
+    /// The number of a job's tasks that could start now in the capacity that this plan has left on some workers.
+    fn idle_slots(&self, job_id: u64, positions: &[usize]) -> usize {
         let requirements = &self.job(job_id).settings.requirements;
         let shape = requirements.shape();
 
         let mut slots: u64 = 0;
-        for worker in &self.workers {
+        for &position in positions {
+            let worker = &self.workers[position];
             if shape.fits(&worker.free)
                 && requirements.unmet(worker.descriptor).is_none()
                 && !self.is_kept_from(job_id, worker)
@@ -473,7 +524,7 @@ fn can_park(head: &Head, worker: &Worker, session: &Session) -> bool {
     knows_parking
         && !worker.sated
         && !has_new_leases_ahead
-        && outer_jobs_ahead(session).all(|job_id| job_id == head.job_id())
+        && outer_jobs_ahead(session).is_none_or(|jobs| jobs == [head.job_id(); 2])
         && head.requirements().unmet(worker.descriptor).is_none()
 }
 
@@ -494,8 +545,12 @@ fn missing_tasks(
         let lease = job.records.get(ordinal).and_then(|record| record.lease());
         lease.is_some_and(|lease| lease.start_ms.is_some())
     };
-    let ordinals = holds.ahead.iter().map(|&(_, _, ordinal)| ordinal);
-    let waiting = worker.ahead - ordinals.take_while(has_started).count();
+    let oldest = holds.ahead.get_min();
+    let mut waiting = worker.ahead;
+    if oldest.is_some_and(|(_, _, ordinal)| has_started(ordinal)) {
+        let ordinals = holds.ahead.iter().map(|&(_, _, ordinal)| ordinal);
+        waiting -= ordinals.take_while(has_started).count();
+    }
 
     // Most workers lack nothing, which shows without counting the job's leases.
     let all_slots = worker.leases.saturating_sub(worker.ahead);
@@ -549,18 +604,23 @@ fn waiting_leases<'a>(
 }
 
 /// The jobs of the oldest and of the newest lease that a session holds ahead.
-fn outer_jobs_ahead(session: &Session) -> impl Iterator<Item = u64> {
-    let ahead = &session.holds.ahead;
-    let outer = ahead.get_min().into_iter().chain(ahead.get_max());
-    outer.map(|&(_, job_id, _)| job_id)
+fn outer_jobs_ahead(session: &Session) -> Option<[u64; 2]> {
+    let &(_, oldest_job, _) = session.holds.ahead.get_min()?;
+    let &(_, newest_job, _) = session.holds.ahead.get_max()?;
+    Some([oldest_job, newest_job])
 }
 
 /// The jobs of a session's leases, each once.
 fn jobs_on(session: &Session) -> impl Iterator<Item = u64> {
     let leases = &session.holds.leases;
-    let first_from = move |job_id: u64| {
-        let &(next_job_id, _) = leases.get_next(&(job_id, 0_u32))?;
+    let first = leases.get_min().map(|&(job_id, _)| job_id);
+    let last = leases.get_max().map(|&(job_id, _)| job_id);
+
+    std::iter::successors(first, move |&job_id| {
+        if Some(job_id) == last {
+            return None;
+        }
+        let &(next_job_id, _) = leases.get_next(&(job_id + 1, 0_u32))?;
         Some(next_job_id)
-    };
-    std::iter::successors(first_from(0), move |job_id| first_from(job_id + 1))
+    })
 }

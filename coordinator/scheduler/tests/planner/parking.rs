@@ -1,13 +1,18 @@
 //! The grants and recalls of parked tasks.
 
+use std::collections::VecDeque;
+
 use proto::{
     internal::{
-        CancelTasks, DrainWorker, JobSubmission, OpenSession, RaiseRules, SetHold,
-        command::Command as C,
+        CancelTasks, DrainWorker, JobSubmission, OpenSession, RaiseRules, RetryTasks, SetBudget,
+        SetHold, SpecChange, Tick, command::Command as C,
     },
-    v1::{Capacity, Input, JobSpec, Resources, Returned, Started, report_item::Item},
+    v1::{
+        AttemptKey, Capacity, Cause, Ended, Input, JobSpec, Resources, Returned, Started,
+        report_item::Item,
+    },
 };
-use scheduler::{Event, Recall};
+use scheduler::{Event, Instruction, Recall};
 
 use super::{Grid, array, plan_all, report, submit};
 
@@ -50,6 +55,14 @@ fn grid_with(rules: u32, worker: C, job: JobSubmission) -> Grid {
     grid.apply(submit(vec![job]));
     grid.grant(plan_all(&grid.state).grants);
     grid
+}
+
+fn first_attempt(ordinal: u32) -> AttemptKey {
+    AttemptKey {
+        job_id: 1,
+        ordinal,
+        attempt: 1,
+    }
 }
 
 fn leased(grid: &Grid) -> u64 {
@@ -128,7 +141,14 @@ fn parked_tasks_are_recalled_when_they_are_no_longer_next() {
         }])
     };
 
+    let spent_budget = C::SetBudget(SetBudget {
+        name: "all".to_owned(),
+        limit_nanos: Some(0),
+        ..SetBudget::default()
+    });
+
     let cases = [
+        ("a spent budget", spent_budget, vec![3, 2]),
         ("a hold", hold, vec![3, 2]),
         ("a drain", drain, vec![3, 2]),
         ("a higher priority", with_priority(1), vec![3, 2]),
@@ -142,9 +162,108 @@ fn parked_tasks_are_recalled_when_they_are_no_longer_next() {
 }
 
 #[test]
+fn nothing_is_parked_or_started_in_room_that_is_reserved() {
+    let mut grid = grid_with(10, current_worker("w"), staged(10));
+    grid.apply(submit(vec![JobSubmission {
+        priority: 1,
+        ..array(1, 2_000)
+    }]));
+    assert_eq!(recalled(&grid), [3, 2]);
+
+    let returned = Item::Returned(Returned {});
+    grid.apply(report(
+        1,
+        1,
+        &[first_attempt(2), first_attempt(3)],
+        &returned,
+    ));
+    grid.end(1, 3, &[first_attempt(0)]);
+
+    let plan = plan_all(&grid.state);
+    assert!(plan.grants.is_empty(), "{plan:?}");
+}
+
+#[test]
+fn a_parked_task_of_an_earlier_revision_is_recalled() {
+    let mut grid = grid_with(10, current_worker("w"), staged(10));
+    let failed = Ended {
+        cause: Cause::ExitCode.into(),
+        exit_code: 1,
+        ..Ended::default()
+    };
+    grid.apply(report(1, 1, &[first_attempt(0)], &Item::Ended(failed)));
+    assert!(recalled(&grid).is_empty());
+
+    let new_spec = JobSpec {
+        command: vec!["fixed".to_owned()],
+        inputs: vec![Input::default()],
+        ..JobSpec::default()
+    };
+    grid.apply(C::RetryTasks(RetryTasks {
+        job_id: 1,
+        failed_only: true,
+        change: Some(SpecChange {
+            spec: new_spec.encode_to_vec().into(),
+            ..SpecChange::default()
+        }),
+        ..RetryTasks::default()
+    }));
+    assert_eq!(recalled(&grid), [3]);
+}
+
+#[test]
+fn a_sweep_of_similar_tasks_ends_without_a_recall() {
+    for tasks in 5..=20 {
+        let mut grid = grid_with(10, current_worker("w"), array(1, 1_000));
+        grid.end(1, 1, &[first_attempt(0)]);
+        grid.apply(current_worker("other"));
+        grid.apply(submit(vec![staged(tasks)]));
+
+        // The attempts that hold a slot, in the order of their ends.
+        let mut running = VecDeque::new();
+        let mut sequence = [1, 0];
+        loop {
+            let plan = plan_all(&grid.state);
+            assert!(plan.recalls.is_empty(), "{tasks} tasks: {plan:?}");
+            grid.grant(plan.grants);
+
+            for session in [1, 2] {
+                for instruction in grid.state.instructions_of(session) {
+                    if let Instruction::Grant {
+                        key, ahead: false, ..
+                    } = instruction
+                        && !running.contains(&(session, key))
+                    {
+                        running.push_back((session, key));
+                    }
+                }
+            }
+
+            // Every third task overtakes the one before it.
+            if running.len() > 1 && grid.time_ms.is_multiple_of(30_000) {
+                running.swap(0, 1);
+            }
+            let Some((session, key)) = running.pop_front() else {
+                break;
+            };
+            grid.time_ms += 10_000;
+            sequence[session as usize - 1] += 1;
+            grid.end(session, sequence[session as usize - 1], &[key]);
+        }
+        assert_eq!(grid.state.job(2).unwrap().tasks.unwrap().succeeded, tasks);
+    }
+}
+
+#[test]
 fn a_worker_that_joins_gets_the_parked_task() {
     let mut grid = grid_with(10, current_worker("w"), staged(3));
     grid.apply(current_worker("late"));
+
+    let early = plan_all(&grid.state);
+    assert!(early.recalls.is_empty());
+    assert_eq!(early.wake_ms, Some(1_000));
+    grid.time_ms = 1_000;
+    grid.apply(C::Tick(Tick::default()));
 
     let [Recall { session: 1, key }] = plan_all(&grid.state).recalls[..] else {
         panic!("one task of the first worker is recalled");
@@ -159,11 +278,7 @@ fn a_worker_that_joins_gets_the_parked_task() {
 #[test]
 fn a_task_that_starts_beside_an_upload_gets_a_successor() {
     let mut grid = grid_with(10, current_worker("w"), staged(10));
-    let keys = [0, 1, 2].map(|ordinal| proto::v1::AttemptKey {
-        job_id: 1,
-        ordinal,
-        attempt: 1,
-    });
+    let keys = [0, 1, 2].map(first_attempt);
     grid.apply(report(1, 1, &keys, &Item::Started(Started::default())));
 
     assert_eq!(grid.grant(plan_all(&grid.state).grants).len(), 1);

@@ -63,11 +63,9 @@ fn two_retries_complete_a_sweep_of_20_and_its_good_tasks_run_once() {
             3 | 9 | 15 => (2, 2),
             _ => (1, 0),
         };
-        assert_eq!(
-            (whole(task, "attempt"), whole(task, "revision")),
-            expected,
-            "{n}"
-        );
+        // The attempt's number would also count a move to another worker before the start.
+        let runs = task["attempt_list"].as_array().unwrap().len();
+        assert_eq!((runs, whole(task, "revision")), expected, "{n}");
     }
     let revisions = &grid.job(1)["revisions"];
     assert_eq!(revisions[0]["project_hash"], revisions[1]["project_hash"]);

@@ -1,6 +1,9 @@
 //! Staged tasks wait on their workers, through faults, and never while another worker is idle.
 
-use proto::v1::{JobSpec, JobState, Resources};
+use proto::{
+    internal::call_request::Request,
+    v1::{CancelJobRequest, IndexRange, JobSpec, JobState, Resources},
+};
 
 use crate::{
     client::sweep,
@@ -12,8 +15,8 @@ const SECOND_US: u64 = 1_000_000;
 const MINUTE_US: u64 = 60 * SECOND_US;
 /// The run time of a task that outlasts the scenario.
 const ENDLESS_SECONDS: u64 = 1_000_000;
-/// The tasks of the job that never ends: one running and one parked for each slot of two workers.
-const ENDLESS_TASKS: u32 = 8;
+/// The tasks of the job that never ends: on each of two workers two run and one is parked, and four are queued.
+const ENDLESS_TASKS: u32 = 10;
 
 pub(super) fn play(world: &mut World) -> Result<(), Stopped> {
     sweep_through_faults(world)?;
@@ -61,6 +64,18 @@ fn move_to_idle_worker(world: &mut World) -> Result<(), Stopped> {
     world.until("two workers have parked tasks", MINUTE_US, |world| {
         workers_with_parked_tasks(world) == 2
     })?;
+
+    // Otherwise the third worker would get the queued tasks.
+    let queued = IndexRange {
+        first: 6,
+        last: 9,
+        step: 1,
+    };
+    world.call(Request::CancelJob(CancelJobRequest {
+        job_id: job,
+        ranges: vec![queued],
+        ..CancelJobRequest::default()
+    }))?;
 
     world.until(
         "every slot runs a task of the job",
