@@ -136,7 +136,7 @@ class _Drawing:
 
     def whole(self) -> str:
         plot, info = self._plot, self._info
-        retried = sum(span.attempt > 1 for span in plot.spans)
+        retried = len(plot.spans) - len({span.index for span in plot.spans})
         again = f", {retried} of them repeats" if retried else ""
         self._text(0, 14, f"job {info.id} {info.name}: {info.state}; {len(plot.spans)} attempts{again} of "
                           f"{info.task_count} tasks, {plot.seconds:.3g} s", "font-weight='bold'")
