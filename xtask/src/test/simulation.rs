@@ -39,7 +39,7 @@ const EXERCISED: [&str; 15] = [
 const PLANTED_MINUTES: &str = "600";
 
 /// The planted bugs that CI looks for, one of each part that is simulated. `soak` looks for all.
-const PLANTS_IN_CI: [&str; 10] = [
+const PLANTS_IN_CI: [&str; 11] = [
     "patience-ignored",
     "no-fence",
     "ack-before-fsync",
@@ -50,6 +50,7 @@ const PLANTS_IN_CI: [&str; 10] = [
     "slot-fired-twice",
     "spending-lost",
     "allowance-ignored",
+    "recalls-lost",
 ];
 
 /// Each scenario, with its length in CI and under `soak`.
