@@ -845,13 +845,11 @@ impl Core {
 
     fn plan(&mut self) {
         if self.sessions.take_newly_eligible() {
-            self.planning.state_changed();
-            self.planning.recalls.forget_sent();
+            self.planning.worker_became_eligible();
         }
         self.guard_planning(Planning::plan);
         self.planning
-            .recalls
-            .send(&mut self.context, &self.sessions);
+            .send_recalls(&mut self.context, &self.sessions);
     }
 
     /// Runs a step of the planner of grants, and handles its panic.

@@ -11,7 +11,7 @@ use crate::{
     core::context::Context,
     limits,
     raft::proposals::Waiter,
-    workers::{locality::Caches, recalls::Recalls},
+    workers::{locality::Caches, recalls::Recalls, sessions::Sessions},
 };
 
 /// The state of the last plan. It is reset when leadership ends, except for the count of granted tasks.
@@ -33,10 +33,21 @@ pub(crate) struct Planning {
     just_granted: bool,
     /// The log time at which a plan of this pass expects that time alone allows more, such as an eviction.
     wake_ms: Option<u64>,
-    pub(crate) recalls: Recalls,
+    recalls: Recalls,
 }
 
 impl Planning {
+    /// Notes a worker that can take tasks again. It needs a new plan, and may have missed recalls.
+    pub(crate) fn worker_became_eligible(&mut self) {
+        self.state_changed();
+        self.recalls.forget_sent();
+    }
+
+    /// Sends the recalls that the last plan has added.
+    pub(crate) fn send_recalls(&mut self, context: &mut Context, sessions: &Sessions) {
+        self.recalls.send(context, sessions);
+    }
+
     pub(crate) fn reset(&mut self) {
         *self = Self {
             granted_tasks: self.granted_tasks,
