@@ -21,6 +21,7 @@ top --once
 wait 1
 cancel $HELD
 retry $FAILED
+fetch 1 --to results-$N
 job hold $HELD
 job release $HELD
 job set $HELD --time 1h
