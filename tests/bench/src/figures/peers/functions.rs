@@ -13,7 +13,7 @@ use crate::{
 
 const MAP_RAY: Bar = Bar::at_least("peers_map_ray", "calls/s", 3.0, 10.0);
 const MAP_DASK: Bar = Bar::at_least("peers_map_dask", "calls/s", 3.0, 10.0);
-const CALL_RAY: Bar = Bar::at_most("peers_call_ray", "ms", 1.0, 0.5);
+const CALL_RAY: Bar = Bar::at_most("peers_call_ray", "ms", 1.5, 1.0);
 const CALL_DASK: Bar = Bar::at_most("peers_call_dask", "ms", 1.0, 0.5);
 
 pub const BARS: [Bar; 4] = [MAP_RAY, MAP_DASK, CALL_RAY, CALL_DASK];

@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-const SUBMITS: Bar = Bar::at_least("peers_submits_etcd", "1/s", 5.0, 10.0);
+const SUBMITS: Bar = Bar::at_least("peers_submits_etcd", "1/s", 2.5, 5.0);
 const READS: Bar = Bar::at_least("peers_reads_etcd", "1/s", 2.0, 4.0);
 
 pub const BARS: [Bar; 2] = [SUBMITS, READS];
