@@ -128,7 +128,7 @@ module load x
         assert!(placement.singleton);
         assert!(placement.all_cpus);
         let note = note.unwrap();
-        assert!(note.ends_with(": --mail-type, --output"), "{note}");
+        assert!(note.contains(": --mail-type, --output;"), "{note}");
         assert!(
             of_script("job.sh", "#!/bin/sh\necho\n#SBATCH --mem=9G\n")
                 .unwrap()
