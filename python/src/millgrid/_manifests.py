@@ -67,24 +67,46 @@ def pixi(project: Path) -> Iterator[str]:
 
 
 def listed(file: Path, place: str, project: Path | None) -> Iterator[str]:
-    """Finds the first path in a requirements or conda file that workers won't have. `place` is its own path there."""
+    """Looks for paths in a requirements or conda file that workers won't have. `place` is the file's own path there.
+
+    Refuses if the build can't succeed, and otherwise warns of the first.
+    """
     # Packages are relative to the installer's directory. conda starts pip beside the environment's file.
     start = posixpath.dirname(place) if place.endswith(_YAML) else ""
     seen, pending = {place}, [(file, place)]
+    warnings: list[str] = []
     while pending:
         file, place = pending.pop()
         text, beside = _text(file) or "", posixpath.dirname(place)
         lines = re.findall(r"(?m)^[ \t]*- (.*)", text) if place.endswith(_YAML) else text.splitlines()
-        for option, path in filter(None, map(_path_of, lines)):
+        for line in lines:
+            if (named := _path_of(line)) is None:
+                continue
+            option, path = named
             bases = [beside] if option in _INCLUDES else [beside, start] if option in _LINKS else [start]
             places = (_below(posixpath.join(base, path)) for base in bases)
             found = [(project / one, one) for one in places if project and one and (project / one).exists()]
             if not found:
-                yield _not_shipped(file.name, path)
-                return
-            if option in _INCLUDES and len(seen) < _MAX_FILES and found[0][1] not in seen:
+                may_be_channel = place.endswith(_YAML) and not line.startswith("-")
+                if option not in _LINKS and not may_be_channel and _is_always_needed(line, path):
+                    raise _missing_for_build(file.name, path)
+                warnings.append(_not_shipped(file.name, path))
+            elif option in _INCLUDES and len(seen) < _MAX_FILES and found[0][1] not in seen:
                 seen.add(found[0][1])
                 pending += found
+    yield from warnings[:1]
+
+
+def _is_always_needed(line: str, path: str) -> bool:
+    """Whether the build reads this path in any case. Workers may have an absolute path, and a marker may exclude them."""
+    is_relative = bool(path) and not path.startswith(("/", "~")) and "%" not in path
+    return is_relative and ";" not in line
+
+
+def _missing_for_build(file: str, path: str) -> Exception:
+    message = f"`{file}` names `{path}`, which is not sent to the workers, so they can't build the environment"
+    hint = "ship a directory that contains both, or replace that line with the packages themselves"
+    return refuse("ship", message, hint)
 
 
 def _path_of(line: str) -> tuple[str, str] | None:
