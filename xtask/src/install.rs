@@ -23,7 +23,7 @@ pub struct Options {
     /// They go to PREFIX/bin
     #[arg(long, default_value = "~/.local")]
     prefix: PathBuf,
-    /// Leave out millgrid-machine, which only `millgrid aws up` needs and which takes longest to build
+    /// Leave out millgrid-machine, which only `millgrid aws up` needs
     #[arg(long)]
     without_aws: bool,
 }
