@@ -98,7 +98,7 @@ def listed(file: Path, place: str, project: Path | None) -> Iterator[str]:
 
 
 def _is_always_needed(line: str, path: str) -> bool:
-    """Whether the build reads this path in any case. Workers may have an absolute path, and a marker may exclude them."""
+    """Whether the build always reads this path. Workers may have an absolute one, and a marker may exclude them."""
     is_relative = bool(path) and not path.startswith(("/", "~")) and "%" not in path
     return is_relative and ";" not in line
 
