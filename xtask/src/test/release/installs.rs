@@ -16,7 +16,13 @@ const TUTORIAL: &str = "the_local_part_of_the_tutorial_does_what_it_shows";
 /// Links the system's programs, except for Rust's and an installed Millgrid's, into `system/`.
 const SYSTEM: &str = "mkdir system; cd system; ln -s /usr/bin/* .; rm -f cargo* rust* millgrid*";
 
-/// Installs both wheels with pip. Their dependencies must have wheels too.
+/// Installs the two wheels for this machine. Their dependencies must have wheels too.
+const PIP_INSTALL: &str = "PATH=$1
+sha256sum --check SHA256SUMS
+pip install --only-binary :all: ./millgrid-*.whl ./millgrid_bin-*manylinux*_$(uname -m).whl
+python -Ic 'import millgrid'";
+
+/// Installs the wheels of the built release in `MILLGRID_TEST_DIST`, or else wheels of the tests' programs.
 pub fn wheels(context: &StepContext) -> anyhow::Result<Tally> {
     let StepContext {
         workspace,
@@ -24,12 +30,19 @@ pub fn wheels(context: &StepContext) -> anyhow::Result<Tally> {
         logs,
         ..
     } = context;
+    let packed = tempfile::tempdir_in(logs)?;
+    let dist = match env::var_os("MILLGRID_TEST_DIST") {
+        Some(directory) => fs::canonicalize(&directory)
+            .with_context(|| format!("can't open MILLGRID_TEST_DIST, {}", directory.display()))?,
+        None => {
+            wheel::make(workspace, interrupt, packed.path())?;
+            packed.path().to_owned()
+        }
+    };
+
     let prefix = tempfile::tempdir_in(logs)?;
-    let dist = tempfile::tempdir_in(logs)?;
-    wheel::make(workspace, interrupt, dist.path())?;
     let path = prepare(context, prefix.path())?;
-    let install = r#"PATH=$1; sha256sum --check SHA256SUMS; pip install --only-binary :all: ./*.whl; python -Ic 'import millgrid'"#;
-    tools::script(dist.path(), install, &[path.as_ref()], interrupt)?;
+    tools::script(&dist, PIP_INSTALL, &[path.as_ref()], interrupt)?;
     follow_tutorial(context, "release-wheels", prefix.path(), path)
 }
 
