@@ -456,19 +456,18 @@ impl World {
     }
 
     /// Ends the faults: restarts all processes, heals the network, and lets no new operations begin.
+    ///
+    /// Pauses run to their end, because the events that they have put off, such as a keeper's timer, stay queued for it.
     fn make_peace(&mut self) {
         self.peaceful = true;
         self.network.calm();
         for member in 0..3 {
             self.members[member].sync_us = 1_000;
-            self.members[member].paused_until_us = 0;
             self.members[member].clock_off_ms = 0;
             self.restart(member);
             self.upgrade(member);
         }
         for worker in 0..self.workers.len() {
-            self.workers[worker].agent_paused_until_us = 0;
-            self.workers[worker].machine_paused_until_us = 0;
             self.workers[worker].gone_until_us = 0;
             if self.workers[worker].agent.is_none() {
                 self.after(0, Event::RestartAgent { worker });
@@ -477,14 +476,15 @@ impl World {
         self.at(self.healed_us() + 5_000_000, Event::CheckLeader);
     }
 
-    /// The time at which the last fault of the coordinators is over. The ticks and messages that a pause has put off stay
-    /// queued for its end, and a delayed message holds up the later ones on its link.
+    /// The time at which the last fault of the coordinators is over. A delayed message holds up the later ones on its link.
     fn healed_us(&self) -> u64 {
         let mut latest_first = self.queue.iter().rev();
-        let last = latest_first
-            .find(|(_, event)| matches!(event, Event::Peer { .. } | Event::MemberTick { .. }));
+        let last_message = latest_first.find(|(_, event)| matches!(event, Event::Peer { .. }));
+        let pauses = self.members.iter().map(|member| member.paused_until_us);
 
-        last.map_or(self.now_us, |((at_us, _), _)| self.now_us.max(*at_us))
+        pauses
+            .chain(last_message.map(|((at_us, _), _)| *at_us))
+            .fold(self.now_us, u64::max)
     }
 
     fn over(&self) -> bool {

@@ -140,6 +140,10 @@ pub(super) fn run(context: &StepContext) -> anyhow::Result<Tally> {
     tally += check(context, "one seed twice", |simulator| {
         holds(simulator, &["--seed", "21", "--twice"])
     });
+    // In this seed, a machine is paused past its session's deadline when the faults end.
+    tally += check(context, "a pause at the end", |simulator| {
+        holds(simulator, &["--seed", "118"])
+    });
     tally += two_at_a_time(SCENARIOS.into_iter(), |(name, length, _)| {
         Ok(play(context, name, length))
     })?;
