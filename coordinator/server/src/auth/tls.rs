@@ -15,7 +15,10 @@ use proto::v1::Role;
 use rustls::{
     RootCertStore, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
-    server::{ClientCertVerifierBuilder, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{
+        ClientCertVerifierBuilder, NoServerSessionStorage, WebPkiClientVerifier,
+        danger::ClientCertVerifier,
+    },
 };
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity as TonicIdentity};
@@ -240,6 +243,10 @@ impl Loaded {
                 })
                 .map_err(|error| unusable("key", &config.key, &error))?;
             server.alpn_protocols = vec![protocol.to_vec()];
+            // A resumed session skips the check of the chain's dates. If this coordinator's clock is wrong, the handshake
+            // must fail: callers then try another coordinator, whereas they take a refused call as final.
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            server.send_tls13_tickets = 0;
             Ok::<_, InvalidConfigError>(TlsAcceptor::from(Arc::new(server)))
         };
         let demanding = verifier(|builder| builder)?;
