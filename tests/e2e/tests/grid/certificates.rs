@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     fs,
     path::Path,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use e2e::{
@@ -61,6 +61,19 @@ fn sign(authority: &Path, params: &CertificateParams, key: &KeyPair, file: &Path
 
 /// Writes a certificate that ended years ago. With `hosts` it is a server's too.
 pub fn sign_expired(authority: &Path, role: &str, name: &str, hosts: &[String], file: &Path) {
+    let end = date_time_ymd(2021, 1, 1).into();
+    sign_until(end, authority, role, name, hosts, file);
+}
+
+/// Writes a certificate that ends at the given time.
+pub fn sign_until(
+    end: SystemTime,
+    authority: &Path,
+    role: &str,
+    name: &str,
+    hosts: &[String],
+    file: &Path,
+) {
     let mut params = CertificateParams::new(hosts).unwrap();
     params
         .distinguished_name
@@ -73,7 +86,7 @@ pub fn sign_expired(authority: &Path, role: &str, name: &str, hosts: &[String], 
     params
         .extended_key_usages
         .extend((!hosts.is_empty()).then_some(ExtendedKeyUsagePurpose::ServerAuth));
-    (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2021, 1, 1));
+    (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), end.into());
     sign(authority, &params, &KeyPair::generate().unwrap(), file);
 }
 

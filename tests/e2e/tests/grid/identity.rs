@@ -1,10 +1,18 @@
 //! Certificates: authentication and roles.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
 
-use e2e::{CommandLine, Finished, Grid, Running, Test};
+use e2e::{CommandLine, Finished, Grid, Running, Test, until};
+use proto::v1::{ListJobsRequest, job_service_client::JobServiceClient};
 
-use crate::certificates::sign_expired;
+use crate::{
+    SHORT_TIMEOUT,
+    certificates::{sign_expired, sign_until},
+};
 
 /// A certificate of a role by the authority in a folder: its file; the key is beside it.
 fn issue(grid: &Test, authority: &Path, role: &str, name: &str) -> PathBuf {
@@ -60,6 +68,44 @@ fn an_expired_certificate_is_refused() {
         &grid.file("late.pem"),
     );
     list_as(&grid, &grid.file("late.pem")).exits(4);
+}
+
+/// A coordinator with a wrong clock sees the same. After a failed handshake callers try another one, but a refused call is
+/// final.
+#[test]
+fn a_client_that_reconnects_with_an_expired_certificate_fails_in_the_handshake() {
+    let grid = Grid::shared();
+    let end = SystemTime::now() + Duration::from_secs(8);
+    let cert = grid.file("brief.pem");
+    sign_until(end, &grid.state().join("ca"), "client", "brief", &[], &cert);
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _entered = runtime.enter();
+    let endpoints = grid.variable("MILLGRID_ENDPOINT");
+    let client = client::Grid::connect(client::Settings::new(
+        endpoints.split(',').take(1).map(str::to_owned).collect(),
+        fs::read(grid.variable("MILLGRID_CA")).unwrap(),
+        fs::read(&cert).unwrap(),
+        fs::read(cert.with_extension("key")).unwrap(),
+    ))
+    .unwrap();
+    let list = || {
+        runtime.block_on(client.call(|channel| async {
+            let mut jobs = JobServiceClient::new(channel);
+            jobs.list_jobs(ListJobsRequest::default()).await
+        }))
+    };
+    list().unwrap();
+
+    // A certificate is valid through its last second, and the coordinator then closes the connection.
+    until("the certificate has expired", SHORT_TIMEOUT, || {
+        SystemTime::now() > end + Duration::from_secs(2)
+    });
+    let error = list().unwrap_err();
+    assert!(
+        matches!(&error, client::Error::Identity { problem, .. } if problem.contains("expired")),
+        "{error:?}"
+    );
 }
 
 #[test]
