@@ -21,6 +21,12 @@ pub(super) fn tamper(plant: Plant, command: &mut Command, state: &State) -> Opti
             .map(|one| one.job_id)
     };
     let tier = |job| Some(state.queue(state.whose(job)?.1)?.preemption?.tier);
+    let is_limit_awaited = || {
+        reservations
+            .iter()
+            .any(|one| is_in_limited_pool(one, state))
+    };
+
     match (plant, command) {
         (Plant::ReservationUnyielding, Command::GrantTasks(grant)) => {
             grant
@@ -76,8 +82,12 @@ pub(super) fn tamper(plant: Plant, command: &mut Command, state: &State) -> Opti
                 ..Default::default()
             }));
         }
-        (Plant::MachinesReplaced, Command::ForgetMachine(_)) => {
-            let pool = state.pool_names().pop()?;
+        // Replacing a machine that makes way would starve a job, and end the seed before R6 is checked.
+        (Plant::MachinesReplaced, Command::ForgetMachine(forget)) if !is_limit_awaited() => {
+            let pool = state.pool_names().into_iter().find(|pool| {
+                let machines = state.machines(pool);
+                machines.iter().any(|one| one.name == forget.machine)
+            })?;
             let first = state.next_machine();
             return Some(Command::StartMachines(StartMachines {
                 pool,
@@ -97,13 +107,10 @@ pub(super) fn tamper(plant: Plant, command: &mut Command, state: &State) -> Opti
                 ..DrainWorker::default()
             }));
         }
-        (Plant::LimitFrozen, Command::StartMachines(start)) => {
-            let is_awaited = reservations
-                .iter()
-                .any(|one| is_in_limited_pool(one, state));
-            if is_awaited && start.job_id == 0 {
-                start.count = 0;
-            }
+        (Plant::LimitFrozen, Command::StartMachines(start))
+            if is_limit_awaited() && start.job_id == 0 =>
+        {
+            start.count = 0;
         }
         _ => {}
     }
