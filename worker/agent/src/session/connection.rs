@@ -326,6 +326,7 @@ pub fn request_of<T>(attempt: worker_core::Key, message: T) -> tonic::Request<T>
     request
 }
 
+/// Whether another try may succeed. `UNAUTHENTICATED` is one coordinator's verdict on one connection, by its own clock.
 fn passing(status: &tonic::Status) -> bool {
     use tonic::Code;
     matches!(
@@ -336,5 +337,6 @@ fn passing(status: &tonic::Status) -> bool {
             | Code::ResourceExhausted
             | Code::Unknown
             | Code::Cancelled
+            | Code::Unauthenticated
     )
 }

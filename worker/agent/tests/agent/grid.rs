@@ -5,6 +5,10 @@ use std::{
     path::{Path, PathBuf},
     pin::Pin,
     process::{Child, Command, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -63,6 +67,7 @@ struct Service {
     leader: Option<String>,
     connections: UnboundedSender<Connection>,
     blobs: PathBuf,
+    has_refused: Arc<AtomicBool>,
 }
 
 #[tonic::async_trait]
@@ -119,6 +124,9 @@ impl WorkerSessionService for Service {
     ) -> Result<Response<CheckSecretsResponse>, Status> {
         match request.into_inner().attempt.unwrap().job_id {
             WITHOUT_SECRETS => Err(Status::permission_denied("nobody granted them")),
+            REFUSED_ONCE if !self.has_refused.swap(true, Ordering::Relaxed) => {
+                Err(Status::unauthenticated("the certificate is out of date"))
+            }
             _ => Ok(Response::new(CheckSecretsResponse {})),
         }
     }
@@ -126,6 +134,8 @@ impl WorkerSessionService for Service {
 
 /// The job whose tasks get no secrets.
 pub const WITHOUT_SECRETS: u64 = 13;
+/// The job for whose secrets a coordinator first refuses the worker's certificate.
+pub const REFUSED_ONCE: u64 = 14;
 
 impl Grid {
     pub async fn start() -> Self {
@@ -161,6 +171,7 @@ impl Grid {
                 leader,
                 connections: sender.clone(),
                 blobs: blobs.clone(),
+                has_refused: Arc::default(),
             };
             let server = Server::builder().tls_config(tls.clone()).unwrap();
             tokio::spawn(

@@ -8,7 +8,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use crate::grid::{Grid, WITHOUT_SECRETS, command, key, read, summary};
+use crate::grid::{Grid, REFUSED_ONCE, WITHOUT_SECRETS, command, key, read, summary};
 
 /// AWS Systems Manager with one parameter, for requests as it wants them. It drops its first two connections.
 async fn start_parameters() -> String {
@@ -135,4 +135,23 @@ async fn values_come_from_files_and_from_aws_and_stay_in_the_task() {
         );
         assert!(ended.detail.contains(expected), "{ended:?}");
     }
+}
+
+#[tokio::test]
+async fn a_task_gets_its_secrets_although_one_connection_is_refused() {
+    let mut grid = Grid::start().await;
+    let vault = tempfile::tempdir().unwrap();
+    fs::write(vault.path().join("key"), "s3same").unwrap();
+    let extra = format!("secrets_dir = '{}'\n", vault.path().display());
+    let _agent = grid.start_worker_with(&extra, &[]);
+    let mut session = grid.session().await;
+
+    let spec = JobSpec {
+        secrets: [("KEY".to_owned(), "file:key".to_owned())].into(),
+        ..command(&["sh", "-c", "test $KEY = s3same"])
+    };
+    session.grant(REFUSED_ONCE, spec, &[key(REFUSED_ONCE, 0)]);
+
+    let (_, ended) = session.ended().await;
+    assert_eq!(summary(&ended), (Cause::ExitCode, 0, 0), "{ended:?}");
 }
