@@ -305,7 +305,9 @@ fn identity_problem(error: &Tls) -> Option<String> {
         Tls::InvalidCertificate(why) => {
             Some(format!("the coordinator's certificate is not accepted by this CA: {why:?}"))
         }
-        Tls::AlertReceived(Alert::CertificateExpired) => Some("the client certificate has expired".to_owned()),
+        Tls::AlertReceived(Alert::CertificateExpired) => {
+            Some("the client certificate has expired, or isn't valid yet by the coordinator's clock".to_owned())
+        }
         Tls::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => {
             Some("the client certificate was not signed by this grid's CA".to_owned())
         }

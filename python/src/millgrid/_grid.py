@@ -71,7 +71,7 @@ _IDENTITY_PROBLEMS = (
     ("CERTIFICATE_VERIFY_FAILED", "the coordinator's certificate is not accepted by this CA"),
     ("UNKNOWN_CA", "the client certificate was not signed by this grid's CA"),
     ("DECRYPT_ERROR", "the client certificate was not signed by this grid's CA"),
-    ("CERTIFICATE_EXPIRED", "the client certificate has expired"),
+    ("CERTIFICATE_EXPIRED", "the client certificate has expired, or isn't valid yet by the coordinator's clock"),
     ("CERTIFICATE_REQUIRED", "the coordinator asks for a client certificate"),
     ("BAD_CERTIFICATE", "the coordinator refused the client certificate"),
 )

@@ -8,15 +8,12 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use rustls::{
-    ClientConfig, ClientConnection, StreamOwned, client::Resumption, pki_types::ServerName,
-};
+use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 
 /// The numbers of one coordinator, asked for with a client's certificate.
 pub fn fetch(address: &str, mut config: ClientConfig) -> anyhow::Result<String> {
-    // This request is HTTP/1.1, and leaves no session for the measured connections to resume.
+    // This request is HTTP/1.1.
     config.alpn_protocols.clear();
-    config.resumption = Resumption::disabled();
     let stream = TcpStream::connect(address).context("no connection to the metrics")?;
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
     let connection = ClientConnection::new(Arc::new(config), ServerName::try_from("127.0.0.1")?)?;

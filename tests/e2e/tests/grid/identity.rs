@@ -70,7 +70,7 @@ fn an_expired_certificate_is_refused() {
     list_as(&grid, &grid.file("late.pem")).exits(4);
 }
 
-/// A coordinator with a wrong clock sees the same. After a failed handshake callers try another one, but a refused call is
+/// A coordinator with a wrong clock sees the same. After a failed handshake clients try another one, but a refused call is
 /// final.
 #[test]
 fn a_client_that_reconnects_with_an_expired_certificate_fails_in_the_handshake() {
