@@ -244,7 +244,7 @@ impl Loaded {
                 .map_err(|error| unusable("key", &config.key, &error))?;
             server.alpn_protocols = vec![protocol.to_vec()];
             // A resumed session skips the check of the chain's dates. If this coordinator's clock is wrong, the handshake
-            // must fail: callers then try another coordinator, whereas they take a refused call as final.
+            // must fail: clients then try another coordinator, whereas they take a refused call as final.
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.send_tls13_tickets = 0;
             Ok::<_, InvalidConfigError>(TlsAcceptor::from(Arc::new(server)))
