@@ -27,7 +27,7 @@ mv all/boot/vmlinuz-* vmlinuz
 mv $(find all -type f -path '*bin/busybox') busybox
 rm -r lists all *.deb";
 
-/// The tests that need no programs but those of busybox.
+/// The tests that need no programs but those of busybox, and are quick under emulation.
 const TESTS: &str = "[Unit]
 SuccessAction=poweroff-immediate
 FailureAction=poweroff-immediate

@@ -132,12 +132,12 @@ impl Reaper {
 
     /// Reaps a child that has ended. If it was a task's main process, that task is leaving from now on.
     fn reap(&mut self, pid: i32) -> Reaping {
-        let mut table = self.shared.lock();
+        let shared = Arc::clone(&self.shared);
+        let mut table = shared.lock();
         if !table.knows(pid) {
             let is_orphan = self.known.contains_key(&pid) || self.orphans.look().contains(&pid);
             if is_orphan {
-                drop(table);
-                self.reap_orphan(pid);
+                self.reap_orphan(pid, &mut table);
                 return Reaping::Done;
             }
 
@@ -168,8 +168,9 @@ impl Reaper {
         Reaping::Done
     }
 
-    /// Reaps an orphan, and adds its resource usage to its task.
-    fn reap_orphan(&mut self, pid: i32) {
+    /// Reaps an orphan, and adds its resource usage to its task. The table stays locked throughout, because an upgrade
+    /// between the two steps would lose that usage.
+    fn reap_orphan(&mut self, pid: i32, table: &mut ProcessTable) {
         let tag = match self.known.remove(&pid) {
             Some(orphan) => orphan.tag,
             None => TaskTag::of(pid),
@@ -180,7 +181,7 @@ impl Reaper {
         let mut leaving_tasks = self.leaving.iter_mut().map(|leaving| &mut leaving.task);
         match leaving_tasks.find(|task| task.tag() == Some(tag)) {
             Some(task) => task.used.include(used.usage()),
-            None => self.shared.lock().count_orphan(tag, used.usage()),
+            None => table.count_orphan(tag, used.usage()),
         }
     }
 

@@ -236,3 +236,41 @@ fn the_task_of_a_fork_server_outlives_that_server() {
         (End::ExitCode, 0, "forked\ndone\n")
     );
 }
+
+#[test]
+fn tasks_are_charged_for_their_daemons_that_end_during_an_upgrade() {
+    const ROUNDS: u64 = 10;
+    const TASKS: u64 = 16;
+    // Only the daemon uses 32 MiB. It then prints its process id.
+    const SCRIPT: &str = "(sh -c 'dd if=/dev/zero of=/dev/null bs=32M count=1; echo $$; exec sleep 100' &); \
+                          exec sleep 100";
+    let Some(mut keeper) = start() else { return };
+
+    for round in 0..ROUNDS {
+        let jobs = round * TASKS + 1..=(round + 1) * TASKS;
+        let mut daemons = Vec::new();
+        for job in jobs.clone() {
+            keeper.send([Message::Spawn(spawn(&keeper, job, &["sh", "-c", SCRIPT]))]);
+            until("the daemon runs", || stdout(&keeper, job).ends_with('\n'));
+            daemons.push(stdout(&keeper, job).trim().parse().unwrap());
+        }
+
+        // The keeper finds all of them dead at once, and is still reaping when the order arrives.
+        signal(keeper.pid(), libc::SIGSTOP);
+        for daemon in daemons {
+            signal(daemon, libc::SIGKILL);
+            until("the daemon has ended", || !exists(daemon));
+        }
+        signal(keeper.pid(), libc::SIGCONT);
+        upgrade(&mut keeper);
+
+        for job in jobs {
+            keeper.send([Message::Stop(Stop {
+                key: Some(key(job)),
+                immediately: true,
+            })]);
+            let exited = keeper.exited(key(job));
+            assert!(exited.max_memory_kib >= 32 << 10, "{exited:?}");
+        }
+    }
+}
