@@ -221,14 +221,22 @@ impl ProxyState {
             Ok(()) => channel.call(request).await,
             Err(error) => Err(error),
         };
-        answered.map_err(|error| {
+        let response = answered.map_err(|error| {
             let status = Status::from_error(error.into());
             // The task cancelled the call or its deadline passed; the coordinator is not at fault.
             if matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded) {
                 return status;
             }
             unreachable(&status.message())
-        })
+        })?;
+
+        // This refusal concerns the worker's certificate, which another coordinator may accept. A task would take it as final.
+        if let Some(status) = Status::from_header_map(response.headers())
+            && status.code() == Code::Unauthenticated
+        {
+            return Err(unreachable(&status.message()));
+        }
+        Ok(response)
     }
 }
 

@@ -326,7 +326,8 @@ pub fn request_of<T>(attempt: worker_core::Key, message: T) -> tonic::Request<T>
     request
 }
 
-/// Whether another try may succeed. `UNAUTHENTICATED` is one coordinator's verdict on one connection, by its own clock.
+/// Whether another try may succeed. `UNAUTHENTICATED` is one coordinator's verdict on one connection, and its clock
+/// may be wrong.
 fn passing(status: &tonic::Status) -> bool {
     use tonic::Code;
     matches!(

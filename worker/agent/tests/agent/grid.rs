@@ -2,13 +2,11 @@
 
 use std::{
     fs,
+    net::SocketAddr,
     path::{Path, PathBuf},
     pin::Pin,
     process::{Child, Command, Stdio},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -67,7 +65,18 @@ struct Service {
     leader: Option<String>,
     connections: UnboundedSender<Connection>,
     blobs: PathBuf,
-    has_refused: Arc<AtomicBool>,
+    refused_connection: Arc<OnceLock<SocketAddr>>,
+}
+
+impl Service {
+    /// Refuses all calls for [`REFUSED_ONCE`] on the first connection that carries one.
+    fn authenticate<T>(&self, request: &Request<T>, job_id: u64) -> Result<(), Status> {
+        let caller = request.remote_addr().unwrap();
+        if job_id == REFUSED_ONCE && *self.refused_connection.get_or_init(|| caller) == caller {
+            return Err(Status::unauthenticated("the certificate is out of date"));
+        }
+        Ok(())
+    }
 }
 
 #[tonic::async_trait]
@@ -105,6 +114,9 @@ impl WorkerSessionService for Service {
         request: Request<FetchBlobRequest>,
     ) -> Result<Response<FetchBlobResponse>, Status> {
         if let Some(attempt) = request.metadata().get(proto::inside::ATTEMPT_HEADER) {
+            let key = proto::inside::read_attempt(attempt.to_str().unwrap()).unwrap();
+            self.authenticate(&request, key.job_id)?;
+
             // A task's call is answered with the attempt in whose name it arrived.
             return Ok(Response::new(FetchBlobResponse {
                 data: attempt.as_bytes().to_vec().into(),
@@ -122,11 +134,11 @@ impl WorkerSessionService for Service {
         &self,
         request: Request<CheckSecretsRequest>,
     ) -> Result<Response<CheckSecretsResponse>, Status> {
-        match request.into_inner().attempt.unwrap().job_id {
+        let job_id = request.get_ref().attempt.unwrap().job_id;
+        self.authenticate(&request, job_id)?;
+
+        match job_id {
             WITHOUT_SECRETS => Err(Status::permission_denied("nobody granted them")),
-            REFUSED_ONCE if !self.has_refused.swap(true, Ordering::Relaxed) => {
-                Err(Status::unauthenticated("the certificate is out of date"))
-            }
             _ => Ok(Response::new(CheckSecretsResponse {})),
         }
     }
@@ -134,7 +146,7 @@ impl WorkerSessionService for Service {
 
 /// The job whose tasks get no secrets.
 pub const WITHOUT_SECRETS: u64 = 13;
-/// The job for whose secrets a coordinator first refuses the worker's certificate.
+/// The job for whose calls a coordinator refuses the worker's certificate on one connection.
 pub const REFUSED_ONCE: u64 = 14;
 
 impl Grid {
@@ -171,7 +183,7 @@ impl Grid {
                 leader,
                 connections: sender.clone(),
                 blobs: blobs.clone(),
-                has_refused: Arc::default(),
+                refused_connection: Arc::default(),
             };
             let server = Server::builder().tls_config(tls.clone()).unwrap();
             tokio::spawn(

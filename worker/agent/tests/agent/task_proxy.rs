@@ -1,6 +1,6 @@
 //! Calls that tasks make through their worker: handed on with the attempt's name, as long as it runs.
 
-use crate::grid::{Grid, TIMEOUT, await_true, command, key, read};
+use crate::grid::{Grid, REFUSED_ONCE, TIMEOUT, await_true, command, key, read};
 use proto::inside::{ATTEMPT_HEADER, TOKEN_HEADER};
 use proto::v1::{
     AttemptKey, FetchBlobRequest, Instructions, Kill, WorkerMessage,
@@ -117,4 +117,23 @@ async fn a_tasks_calls_are_handed_on_until_it_ends() {
         "1.1.1",
         "others go on"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_may_call_again_when_a_coordinator_refuses_its_workers_certificate() {
+    let mut grid = Grid::start().await;
+    let _agent = grid.start_worker("");
+    let session = grid.session().await;
+    let script = "echo $MILLGRID_ENDPOINT $MILLGRID_TASK_TOKEN; exec sleep 600";
+    let attempt = key(REFUSED_ONCE, 0);
+    session.grant(REFUSED_ONCE, command(&["sh", "-c", script]), &[attempt]);
+    let (endpoint, token) = told(&grid, attempt);
+    let mut client = connect(&endpoint).await;
+
+    let refusal = whose(&mut client, &token).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
+    assert!(refusal.message().contains("out of date"), "{refusal}");
+
+    let caller = whose(&mut client, &token).await.unwrap();
+    assert_eq!(caller, format!("{REFUSED_ONCE}.0.1"));
 }
