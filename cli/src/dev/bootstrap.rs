@@ -23,8 +23,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The bootstrap waits for the disk and S3, and isn't repeated.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The first rules version under which a job does all that the manual says, such as publishing directories.
-const REQUIRED_RULES: u32 = 8;
+/// The first rules version that accepts every field of a job. A new grid rises to it one version at a time.
+const REQUIRED_RULES: u32 = proto::skew::NEWEST_FIELD_RULES;
 
 /// Connections to all coordinators, made as they begin to answer.
 pub struct Members {

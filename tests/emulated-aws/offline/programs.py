@@ -17,6 +17,7 @@ from emulator import ACCOUNT, REGION, URL
 PROGRAMS = os.environ.get("MILLGRID_PROGRAMS")
 needs_programs = pytest.mark.skipif(not PROGRAMS, reason="the programs aren't built")
 TIMEOUT_SECONDS = 120
+NEWEST_RULES = 10
 
 
 def until(what, condition):
@@ -133,7 +134,7 @@ class Grid:
             until(
                 "the coordinator is bootstrapped", lambda: self.run("cluster", "bootstrap", "--single").returncode == 0
             )
-        self.millgrid("pool", "ls")
+        until("the rules have risen", lambda: self.json("cluster", "history")["rules_version"] >= NEWEST_RULES)
 
     def stop(self):
         self.boots = False

@@ -145,9 +145,6 @@ fn the_next_task_is_prepared_ahead_and_starts_while_an_upload_waits() {
         ..Options::default()
     });
     let relay = relay(&grid);
-    until("the rules are at 10", SHORT_TIMEOUT, || {
-        grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(10)
-    });
 
     grid.put("source", "staged\n");
     let script = format!(

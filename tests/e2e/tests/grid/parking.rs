@@ -18,9 +18,6 @@ fn a_parked_task_gets_the_current_secret_and_waits_for_disk_space() {
     let Some(machine) = Machine::start_with_disk(&grid, "small", &config, DISK_MIB) else {
         return;
     };
-    until("the rules are at 10", SHORT_TIMEOUT, || {
-        grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(10)
-    });
 
     changed_secret(&grid, &machine);
     large_files(&grid);

@@ -2,18 +2,10 @@
 
 use std::fs;
 
-use e2e::{CommandLine, Grid, Options, Test, until};
+use e2e::{CommandLine, Grid, Options, Test};
 use serde_json::{Value, json};
 
 use crate::{EXPIRY, SHORT_TIMEOUT, access::User};
-
-fn start() -> Test {
-    let grid = Grid::start(Options::default());
-    until("the rules know reuse", SHORT_TIMEOUT, || {
-        grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(7)
-    });
-    grid
-}
 
 /// Runs a job with `--reuse`: its record, and how many of its tasks were really started.
 #[track_caller]
@@ -30,7 +22,7 @@ fn run(grid: &Test, options: &str, script: &str) -> (Value, usize) {
 
 #[test]
 fn a_task_is_reused_until_its_inputs_or_its_outputs_change() {
-    let grid = start();
+    let grid = Grid::start(Options::default());
     let copy = |more: &str| {
         run(
             &grid,
@@ -90,7 +82,7 @@ fn a_task_is_reused_until_its_inputs_or_its_outputs_change() {
 
 #[test]
 fn outputs_are_copied_to_a_new_prefix_and_what_reads_them_is_reused_too() {
-    let grid = start();
+    let grid = Grid::start(Options::default());
     // Two parts, no byte, a name to escape, and a manifest too long for the log.
     let script = "mkdir r; cd r; echo {index} > 'a +%?ü'; [ {index} = 0 ] || exit 0; seq 1300000 > long; touch $(seq 60)";
     let make = |array: &str| {
@@ -125,7 +117,7 @@ fn outputs_are_copied_to_a_new_prefix_and_what_reads_them_is_reused_too() {
 
 #[test]
 fn neither_another_owners_task_nor_a_failed_or_resumed_one_is_reused() {
-    let grid = start();
+    let grid = Grid::start(Options::default());
     let ann = User::new(&grid, "ann", "submitter");
     let bob = User::new(&grid, "bob", "submitter");
     let script = format!(

@@ -6,16 +6,12 @@ use e2e::{CommandLine, Grid, Options, Test, until};
 
 use crate::SHORT_TIMEOUT;
 
-/// A grid of one worker that keeps log proofs: it begins with older rules for a moment.
+/// A grid of one worker.
 fn grid() -> Test {
-    let grid = Grid::start(Options {
+    Grid::start(Options {
         workers: 1,
         ..Options::default()
-    });
-    until("the newest rules hold", SHORT_TIMEOUT, || {
-        grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(3)
-    });
-    grid
+    })
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use e2e::{CommandLine, Grid, Test, text, until};
+use e2e::{CommandLine, Grid, text};
 
 use crate::arrays::printed;
 
@@ -176,18 +176,9 @@ fn a_job_file_keeps_its_digits_and_describes_its_table() {
     assert_eq!(printed, [vec!["3.9", "3.10"], vec!["x 0,5"]]);
 }
 
-/// The shared grid, once it follows rules version 10.
-fn grid_with_task_inputs() -> Test {
-    let grid = Grid::shared();
-    until("the rules are at 10", crate::SHORT_TIMEOUT, || {
-        grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(10)
-    });
-    grid
-}
-
 #[test]
 fn a_sheet_of_local_files_grows_changes_one_value_and_is_merged() {
-    let grid = grid_with_task_inputs();
+    let grid = Grid::shared();
     // The large file has several parts, and doesn't begin its pack.
     let files = r#"set -e; mkdir -p grow/project grow/d; cd grow
         echo one > a; head -c 9000000 /dev/urandom > large; touch empty; echo two > d/x

@@ -2,7 +2,7 @@
 
 use std::{thread, time::Duration};
 
-use e2e::{CommandLine, Finished, Grid, Options, Test, until};
+use e2e::{CommandLine, Finished, Grid, Options, Test};
 
 use super::{
     Plan,
@@ -49,9 +49,6 @@ impl Trial {
             workers: 1,
             cpus: CPUS,
             ..Options::default()
-        });
-        until("the grid follows rules 10", TIMEOUT, || {
-            grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(10)
         });
 
         let mut random = Random::new(plan.seed);
