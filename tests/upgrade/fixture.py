@@ -1,8 +1,8 @@
 """Writes a stored fixture: a coordinator's data directory as a release leaves it, and what it must contain.
 
 Usage: fixture.py PROGRAMS FILE. `cargo xtask upgrade-test COMMIT --fixture` runs it with the programs of that release.
-FILE is named `COMMIT.tar.gz`. It holds `data/`, `expected.json`, and those of `STORED` that the release has written.
-`tests/e2e/tests/grid/releases.rs` reads it.
+FILE is named `COMMIT.tar.gz`. It holds `data/`, `expected.json`, those of `STORED` that the release has written, and
+from rules version 10 on `fetched/`. `tests/e2e/tests/grid/releases.rs` reads it.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Any
 
 from fixture_features import Features
 from fixture_rules_9 import Rules9
+from fixture_rules_10 import FETCHED, Rules10, check_stored
 from grid import Grid, expect, until
 
 WORKER = "former-worker"
@@ -53,10 +54,13 @@ def fill(grid: Grid) -> dict[str, Any]:
     # The history, the snapshot and the log each have a format of their own.
     features = Features(grid) if "schedule" in verbs else None
     rules_9 = Rules9(grid) if "budget" in verbs else None
+    rules_10 = Rules10(grid) if grid.json("cluster", "history")["rules_version"] >= 10 else None
     if features:
         features.add_finished("history")
     if rules_9:
         rules_9.add("history")
+    if rules_10:
+        rules_10.add("history")
     archived = [
         grid.submit("--name", "outputs-{job}", "--out", "*.txt=s3://dev/out/", "--", "touch", "result.txt"),
         grid.submit("--label", "team=a", "--array", "0-3", "--", "sh", "-c", "exit {index}"),
@@ -78,6 +82,8 @@ def fill(grid: Grid) -> dict[str, Any]:
         features.add_held("snapshot")
     if rules_9:
         rules_9.add("snapshot")
+    if rules_10:
+        rules_10.add("snapshot")
 
     # The snapshot gets some of the unfinished jobs, and the log behind it the others.
     grid.run("worker", "drain", WORKER)
@@ -90,8 +96,12 @@ def fill(grid: Grid) -> dict[str, Any]:
         grid.configure("c1", snapshot_commands=1_000_000)
         features.add_finished("log")
         features.add_held("log")
+    last_snapshots = set(snapshots.iterdir())
     if rules_9:
         rules_9.add("log")
+    if rules_10:
+        rules_10.add("log")
+        expect("the snapshots after the log's part", set(snapshots.iterdir()), last_snapshots)
     held = grid.submit("--hold", *KINDS[0])
     dependent = grid.submit("--after", str(held), *KINDS[1])
 
@@ -99,6 +109,7 @@ def fill(grid: Grid) -> dict[str, Any]:
     commands = [*LISTINGS, *(["show", str(job), "--tasks"] for job in finished), ["job", "outputs", str(archived[0])]]
     commands += features.commands if features else []
     commands += rules_9.commands if rules_9 else []
+    commands += rules_10.commands if rules_10 else []
     runs = [*zip(queued, outputs, strict=True), (held, outputs[0]), (dependent, outputs[1]), (retried, outputs[0])]
     return {
         "rules_version": grid.json("cluster", "history")["rules_version"],
@@ -111,6 +122,7 @@ def fill(grid: Grid) -> dict[str, Any]:
         "multi_node": features.held if features else [],
         "schedules": features.schedules if features else [],
         **(rules_9.expected() if rules_9 else {}),
+        **(rules_10.expected() if rules_10 else {}),
     }
 
 
@@ -119,6 +131,16 @@ def lasting(answer: Any) -> Any:
     if not isinstance(answer, dict):
         return answer
     return {key: value for key, value in answer.items() if key not in ("usage", "decisions")}
+
+
+def reopen(grid: Grid, expected: dict[str, Any]) -> None:
+    """Starts the stopped coordinator on a copy of its data directory, and checks the states that don't last."""
+    shutil.copytree(grid.root / "c1", grid.root / "copy")
+    grid.configure("c1", data_dir="copy")
+    grid.start_s3()
+    grid.start("c1", grid.programs)
+    until("there is a leader", grid.leader)
+    check_stored(grid, expected)
 
 
 def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -136,19 +158,29 @@ def main(programs: Path, target: Path) -> None:
     grid.prefix = f"fixture-{target.name.removesuffix('.tar.gz')}"
     try:
         grid.create()
-        (root / "expected.json").write_text(json.dumps(fill(grid), indent=1) + "\n")
+        expected = fill(grid)
     finally:
         grid.close()
+    (root / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
     # The reserve is empty space, which a coordinator allocates again.
     (root / "c1/reserve").unlink(missing_ok=True)
-    for file in (root / "c1").rglob("*"):
-        expect(f"{file} names a local path", file.is_file() and bytes(root) in file.read_bytes(), False)
-    with tarfile.open(target, "w:gz") as archive:
-        archive.add(root / "c1", "data", filter=anonymous)
-        archive.add(root / "expected.json", "expected.json", filter=anonymous)
-        for name in STORED:
-            if (directory := root / "s3/dev" / grid.prefix / name).exists():
-                archive.add(directory, name, filter=anonymous)
+
+    members = {"data": root / "c1", "expected.json": root / "expected.json", FETCHED: root / FETCHED}
+    members |= {name: root / "s3/dev" / grid.prefix / name for name in STORED}
+    members = {name: path for name, path in members.items() if path.exists()}
+    for file in (file for path in members.values() for file in (path, *path.rglob("*")) if file.is_file()):
+        for local in (root, programs):
+            expect(f"whether {file} names {local}", bytes(local) in file.read_bytes(), False)
+
+    with tarfile.open(root / target.name, "w:gz") as archive:
+        for name, path in members.items():
+            archive.add(path, name, filter=anonymous)
+    if expected["rules_version"] >= 10:
+        try:
+            reopen(grid, expected)
+        finally:
+            grid.close()
+    shutil.move(root / target.name, target)
     shutil.rmtree(root)
 
 

@@ -107,7 +107,7 @@ class Grid:
         authority = str(self.root / "ca")
         self.run("cluster", "init-ca", "--out", authority)
         self.run("cluster", "issue-cert", "--ca", authority, "--role", "client", "--name", "ada")
-        self._spawn("s3", [self.programs / "millgrid", "dev", "s3-server", "--listen", self._s3, "--root", "s3"])
+        self.start_s3()
         for name, (grpc, peer, http, _) in self._ports.items():
             self.configure(name, data_dir=name, grid_prefix=f"s3://dev/{self.prefix}/", history_pause="1s")
             self.configure(name, listen=f"127.0.0.1:{grpc}", address=f"https://127.0.0.1:{grpc}")
@@ -120,6 +120,10 @@ class Grid:
         until("there is a leader", self.leader)
         for name in self.workers:
             self._start_new_worker(name, {"host": name}, cpus=4)
+
+    def start_s3(self) -> None:
+        """Starts the S3 endpoint."""
+        self._spawn("s3", [self.programs / "millgrid", "dev", "s3-server", "--listen", self._s3, "--root", "s3"])
 
     def add_worker(self, name: str, labels: dict[str, str], cpus: float = 4) -> None:
         """Adds a worker to the running grid."""
@@ -136,7 +140,8 @@ class Grid:
     def _identify(self, name: str, role: str) -> None:
         self.run("cluster", "issue-cert", "--ca", str(self.root / "ca"), "--role", role, "--name", name)
         self.configure(name, name=name, ca="ca/ca.pem", cert=f"ca/{name}.pem", key=f"ca/{name}.key")
-        self.configure(name, s3_endpoint=f"http://{self._s3}")
+        if "s3_endpoint" not in self._keys[name]:
+            self.configure(name, s3_endpoint=f"http://{self._s3}")
 
     def configure(self, process: str, /, **keys: object) -> None:
         """Sets keys in the configuration file of a process."""

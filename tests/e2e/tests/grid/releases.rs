@@ -2,6 +2,7 @@
 //!
 //! `cargo xtask upgrade-test COMMIT --fixture` writes the archives in `fixtures/`.
 
+mod rules_10;
 mod rules_9;
 
 use std::{
@@ -14,6 +15,8 @@ use e2e::{Cluster, CommandLine, Grid, NetworkMode, Test, bare, text, until, whol
 use serde_json::Value;
 
 use crate::SHORT_TIMEOUT;
+
+const STORED_RESULTS: &str = include_str!("../../../upgrade/stored_results.py");
 
 #[test]
 fn programs_and_listings_show_version_and_commit() {
@@ -67,17 +70,48 @@ fn the_data_of_rules_9_opens_with_its_budgets_results_webhooks_and_other_new_sta
         "MILLGRID_WORKER_LABELS",
         r#"{instance_type="fixture"}"#,
     );
-    let (_s3, expected) = open_fixture("ce26fefa", &mut cluster);
+    let (s3, expected) = open_fixture("ce26fefa", &mut cluster);
 
     rules_9::check_reservations(&cluster, &expected);
-    restart_from_new_snapshot(&mut cluster);
+    restart_from_new_snapshot(&mut cluster, &s3);
     rules_9::check_webhooks(&cluster, &expected, &webhook_server);
-    rules_9::check_budgets(&cluster, &expected);
+    rules_9::check_budgets(&cluster, &expected, 11);
     rules_9::check_results(&cluster, &expected);
     check_jobs(&mut cluster, &expected);
     check_rules_8(&mut cluster, &expected);
     rules_9::check_definitions(&cluster, &expected);
     rules_9::check_runs(&cluster, &expected);
+}
+
+#[test]
+fn the_data_of_rules_10_opens_with_its_staged_tasks_superseded_results_and_overrun_budgets() {
+    let mut cluster = Cluster::prepare(NetworkMode::Loopback);
+    let webhook_server = rules_9::WebhookServer::start(&mut cluster);
+    cluster.set(
+        "worker-1",
+        "MILLGRID_WORKER_LABELS",
+        rules_10::WORKER_LABELS,
+    );
+    rules_10::open_gate(&mut cluster);
+    let (s3, expected) = open_fixture("21f66b41", &mut cluster);
+
+    rules_9::check_reservations(&cluster, &expected);
+    // The grid doesn't trust its clock for the first minute, so budgets haven't reset yet, however old the fixture is.
+    rules_10::check_overruns(&cluster, &expected);
+    restart_from_new_snapshot(&mut cluster, &s3);
+    rules_9::check_webhooks(&cluster, &expected, &webhook_server);
+    rules_9::check_budgets(&cluster, &expected, 13);
+    rules_9::check_results(&cluster, &expected);
+    rules_10::check_fetched(&cluster, &expected);
+    check_jobs(&mut cluster, &expected);
+    rules_10::check_overruns(&cluster, &expected);
+    rules_10::check_raised_budgets(&cluster, &expected);
+
+    rules_10::check_superseded(&cluster, &expected);
+    check_rules_8(&mut cluster, &expected);
+    rules_9::check_definitions(&cluster, &expected);
+    rules_9::check_runs(&cluster, &expected);
+    rules_10::check_staged(&cluster, &expected);
 }
 
 /// Runs the held multi-node jobs and the schedules that fixtures have from rules version 8 on.
@@ -106,7 +140,7 @@ fn check_rules_8(cluster: &mut Cluster, expected: &Value) {
 fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
     let mut cluster = Cluster::prepare(NetworkMode::Loopback);
     let (s3, expected) = open_fixture(commit, &mut cluster);
-    restart_from_new_snapshot(&mut cluster);
+    restart_from_new_snapshot(&mut cluster, &s3);
     check_jobs(&mut cluster, &expected);
     (cluster, s3, expected)
 }
@@ -121,14 +155,7 @@ fn open_fixture(commit: &str, cluster: &mut Cluster) -> (Test, Value) {
         "MILLGRID_COORDINATOR_GRID_PREFIX",
         format!("s3://dev/fixture-{commit}/"),
     );
-    let prefix = s3.object(&format!("fixture-{commit}"));
-    for name in ["archives", "results", "failed"] {
-        let stored = cluster.folder().join(name);
-        if stored.exists() {
-            fs::create_dir_all(&prefix).unwrap();
-            fs::rename(stored, prefix.join(name)).unwrap();
-        }
-    }
+    restore_objects(commit, cluster, &s3);
     for (name, program) in [
         ("c1", "COORDINATOR"),
         ("worker-1", "WORKER"),
@@ -153,10 +180,38 @@ fn open_fixture(commit: &str, cluster: &mut Cluster) -> (Test, Value) {
     (s3, expected)
 }
 
-/// Restarts `c1` once it has raised the rules and written a snapshot.
-fn restart_from_new_snapshot(cluster: &mut Cluster) {
+/// Puts an unpacked fixture's objects below its prefix on S3.
+fn restore_objects(commit: &str, cluster: &Cluster, s3: &Grid) {
+    let prefix = s3.object(&format!("fixture-{commit}"));
+    for name in ["archives", "failed"] {
+        let stored = cluster.folder().join(name);
+        if stored.exists() {
+            fs::create_dir_all(&prefix).unwrap();
+            fs::rename(stored, prefix.join(name)).unwrap();
+        }
+    }
+
+    // Results need their ETags and metadata, which a file doesn't have when it is moved into the bucket.
+    if !cluster.folder().join("results").exists() {
+        return;
+    }
+    let endpoint = s3.variable("AWS_ENDPOINT_URL_S3");
+    let mut upload = Command::new("python3");
+    upload
+        .args(["-c", STORED_RESULTS])
+        .arg(cluster.folder())
+        .arg(format!("{endpoint}/dev/fixture-{commit}/results"));
+    for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
+        upload.env(variable, s3.variable(variable));
+    }
+    assert!(upload.status().unwrap().success());
+}
+
+/// Restarts `c1` once it has raised the rules to those of `new_grid`, and written a snapshot.
+fn restart_from_new_snapshot(cluster: &mut Cluster, new_grid: &Grid) {
+    let newest = whole(&new_grid.json(&["cluster", "history"]), "rules_version");
     until("the rules are raised", SHORT_TIMEOUT, || {
-        whole(&cluster.json(&["cluster", "history"]), "rules_version") >= 9
+        whole(&cluster.json(&["cluster", "history"]), "rules_version") >= newest
     });
     let before = snapshots(cluster);
     until("there is a new snapshot", SHORT_TIMEOUT, || {
@@ -280,6 +335,13 @@ fn check_contains(found: &Value, recorded: &Value, place: &str) {
         }
         _ => assert_eq!(found, recorded, "{place}"),
     }
+}
+
+/// A list in `expected.json`. Its length is checked, so that no loop passes for being empty.
+fn entries<'a>(expected: &'a Value, key: &str, count: usize) -> &'a [Value] {
+    let found = list(&expected[key]);
+    assert_eq!(found.len(), count, "{key}");
+    found
 }
 
 fn list(value: &Value) -> &[Value] {

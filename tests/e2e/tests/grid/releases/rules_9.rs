@@ -11,7 +11,7 @@ use std::{
 use e2e::{Cluster, CommandLine, serve, text, until, whole};
 use serde_json::{Value, json};
 
-use super::{check_contains, list, output, words};
+use super::{check_contains, entries, list, output, words};
 use crate::SHORT_TIMEOUT;
 
 const BATCH_CALL: &str = include_str!("../../../../upgrade/batch_call.py");
@@ -102,8 +102,8 @@ pub(super) fn check_webhooks(cluster: &Cluster, expected: &Value, server: &Webho
 }
 
 /// Checks each budget's settings and spending. Once its stored period is over, the spending must be zero instead.
-pub(super) fn check_budgets(cluster: &Cluster, expected: &Value) {
-    let recorded = entries(expected, "budgets", 11);
+pub(super) fn check_budgets(cluster: &Cluster, expected: &Value, count: usize) {
+    let recorded = entries(expected, "budgets", count);
     let budgets = cluster.json(&["budget", "ls"]);
     assert_eq!(list(&budgets).len(), recorded.len(), "{budgets}");
     for (budget, stored) in list(&budgets).iter().zip(recorded) {
@@ -111,6 +111,7 @@ pub(super) fn check_budgets(cluster: &Cluster, expected: &Value) {
         if text(budget, "reset_time") > text(stored, "reset_time") {
             current["reset_time"] = budget["reset_time"].clone();
             current["spent"] = json!(0.0);
+            current["allowance_spent"] = json!(0.0);
         }
         check_contains(budget, &current, text(stored, "name"));
     }
@@ -184,13 +185,6 @@ pub(super) fn check_runs(cluster: &Cluster, expected: &Value) {
         cluster.millgrid(["retry", &job.to_string()]).ok();
         assert_eq!(output(cluster, job), words(&revised["output"]));
     }
-}
-
-/// A list in `expected.json`. Its length is checked, so that no loop passes for being empty.
-fn entries<'a>(expected: &'a Value, key: &str, count: usize) -> &'a [Value] {
-    let found = list(&expected[key]);
-    assert_eq!(found.len(), count, "{key}");
-    found
 }
 
 /// Makes one call of the AWS Batch API, through a gateway with this user's certificate.
