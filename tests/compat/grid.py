@@ -110,6 +110,24 @@ task forward last 0:1
 batch serve --port 0
 batch exec -- REGISTER_ETL
 batch share etl
+submit --cpus 0.1 --ship project --sweep n=0..1 --out out -- sh -c 'echo $FIX > out; test {n} = 0 -o -n "$FIX"'
+wait last --any-outcome
+retry last --unfinished --ship project --env FIX=1 --wait
+show last --tasks
+job outputs last
+fetch last --to results
+fetch last --revision 0 --to results --replace
+fetch last --failed --to failed
+submit --name source --cpus 0.1 --ship project --out out -- sh -c 'echo $FIX > out'
+submit --name reader --after source --cpus 0.1 --in job:source/out --out copy -- cp out copy
+wait reader
+retry source --env FIX=1 --fetch retried
+show source
+show reader
+explain reader
+retry --dependents=all source --env FIX=2 --wait
+submit --name rows --reuse=row --cpus 0.1 --sweep n=0..1 --out out -- touch out
+wait rows
 """
 #: The command that registers a job definition. No task runs in its image.
 REGISTER_ETL = [
@@ -141,6 +159,7 @@ def json_and_metrics(millgrid: Path) -> Iterator[str]:
             return ended.stdout or ended.stderr
 
         try:
+            _create_project(Path(home, "project"), variables)
             run("dev --detach --workers 1 --pool cpu=1..1 --boot 1s")
             variables.update(word.partition("=")[::2] for word in shlex.split(run("dev env")) if word != "export")
             deadline = time.monotonic() + TIMEOUT
@@ -163,6 +182,15 @@ def json_and_metrics(millgrid: Path) -> Iterator[str]:
                         yield from _metrics(listener["address"], variables)
         finally:
             run("dev down", check=False)
+
+
+def _create_project(directory: Path, variables: dict[str, str]) -> None:
+    """Creates a git repository with one commit, which the jobs that ship it show."""
+    directory.mkdir()
+    (directory / "text").write_text("shipped\n")
+    git = ["git", "-c", "user.name=ann", "-c", "user.email=ann@example.com"]
+    for command in ("init", "add text", "commit --message first"):
+        subprocess.run([*git, *command.split()], cwd=directory, env=variables, capture_output=True, check=True)
 
 
 def _first_document(words: list[str], variables: dict[str, str]) -> str:
