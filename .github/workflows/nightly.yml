@@ -24,6 +24,7 @@ jobs:
           - soak --only simulation
           - soak --only doc
           - prove --target amd64
+          - upgrade-test 21f66b41
           - upgrade-test ce26fefa
           - upgrade-test 6f1baf8a
           - upgrade-test 1d01e218
