@@ -35,6 +35,7 @@ pub mod task;
 pub mod token;
 pub mod top;
 pub mod ui;
+pub mod usage;
 pub mod version;
 pub mod wait;
 pub mod worker;

@@ -26,10 +26,9 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args as ClapArgs, Subcommand};
 
+use cli_base::{connection::context::DevGrid, grammar::role::Role};
 use error::DevError;
 use state::State;
-
-use crate::{connection::context::DevGrid, grammar::role::Role};
 
 /// A local grid: three coordinators, workers and an S3 endpoint.
 #[derive(Debug, Clone, ClapArgs)]
@@ -68,7 +67,7 @@ struct StartArgs {
     #[arg(long, value_name = "NAME=MIN..MAX", value_parser = machines::parse)]
     pool: Vec<machines::Pool>,
     /// Simulated boot time of a pool's workers
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = crate::grammar::duration::or_zero, requires = "pool")]
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = cli_base::grammar::duration::or_zero, requires = "pool")]
     boot: Duration,
     /// CPUs of each worker; by default the workers share this machine's CPUs
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]

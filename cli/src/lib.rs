@@ -6,45 +6,35 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 // These macros panic at a closed pipe; `output::line` and `terminal::tell!` don't.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
-// Some items serve only the modules of optional features.
-#![cfg_attr(not(feature = "aws"), allow(dead_code))]
 
-mod batch;
 mod commands;
-mod connection;
 mod dashboard;
-#[cfg_attr(not(feature = "aws"), path = "installer/absent.rs")]
+// With the feature, `installer` is a crate.
+#[cfg(not(feature = "aws"))]
+#[path = "installer/absent.rs"]
 mod installer;
-mod local;
-mod loopback;
-mod tracking;
 // All code that needs Linux is behind this module.
 #[cfg_attr(not(target_os = "linux"), path = "dev/unsupported.rs")]
 mod dev;
-mod failure;
-mod grammar;
 mod slurm;
-mod submission;
-mod terminal;
 #[cfg(test)]
 mod tests;
-mod view;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, error::ErrorKind, parser::ValueSource};
-use tracing_subscriber::EnvFilter;
-
-use crate::{
-    commands::{
-        cancel, cluster, completions, cp, doctor, explain, help, job, license, login, logs, ls,
-        man, pool, queue, retry, role, run, schema, secret, show, submit, support, token, version,
-        wait, worker,
-    },
+use cli_base::{
     connection::{context::Context, globals::Globals},
     failure::Failure,
-    terminal::tell,
+    terminal::{self, tell},
     view::output::is_json,
+};
+use tracing_subscriber::EnvFilter;
+
+use crate::commands::{
+    cancel, cluster, completions, cp, doctor, explain, help, job, license, login, logs, ls, man,
+    pool, queue, retry, role, run, schema, secret, show, submit, support, token, usage, version,
+    wait, worker,
 };
 
 /// Run batch jobs on a grid of EC2 instances or your own machines
@@ -232,8 +222,8 @@ pub fn main() -> ExitCode {
     let mut json = is_json(cli.globals.output);
     ExitCode::from(
         block_on(dispatch(cli, &mut json)).unwrap_or_else(|failure| {
-            let (verb, _) = failure::usage::verb_of(&command, &words);
-            let failure = failure::usage::explain_script(failure, &verb, &words);
+            let (verb, _) = usage::verb_of(&command, &words);
+            let failure = usage::explain_script(failure, &verb, &words);
             failure.report(json, &verb);
             failure.exit_code()
         }),
@@ -366,9 +356,9 @@ fn report_usage(error: &clap::Error, command: &clap::Command, words: &[String]) 
         let _ = error.print();
         return ExitCode::SUCCESS;
     }
-    let (message, hint) = failure::usage::with_help(error, command, words);
+    let (message, hint) = usage::with_help(error, command, words);
     let failure = Failure::usage("", message).hint(hint);
-    let json = failure::usage::asks_for_json(words);
+    let json = usage::asks_for_json(words);
 
     if words.len() == 1 && !json {
         for line in help::overview(command).to_string().lines() {

@@ -23,8 +23,7 @@ mod wrapper;
 use std::{ffi::OsString, path::Path, process::ExitCode};
 
 use clap::{Args, FromArgMatches};
-
-use crate::{
+use cli_base::{
     connection::{context::Context, globals::Globals},
     failure::Failure,
     terminal::tell,
@@ -55,7 +54,7 @@ pub fn called(arguments: &[OsString]) -> Option<ExitCode> {
         .collect::<Option<Vec<_>>>();
     let ended = match words {
         Some(words) if words == ["--version"] || words == ["-V"] => {
-            crate::view::output::line(VERSION).map(|()| 0)
+            cli_base::view::output::line(VERSION).map(|()| 0)
         }
         Some(words) if accounts::NAMES.contains(&name) => accounts::run(name, &words),
         Some(words) => run(name, words),
@@ -82,7 +81,7 @@ fn report(name: &str, failure: &Failure) {
 
 fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
     let all = [
-        crate::submission::sbatch::SYNTAX,
+        submission::sbatch::SYNTAX,
         step::SYNTAX,
         queue::SYNTAX,
         accounting::SYNTAX,
@@ -98,7 +97,7 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
         .iter()
         .find(|syntax| wants_help && syntax.program == name)
     {
-        return crate::view::output::lines(syntax.help().lines()).map(|()| 0);
+        return cli_base::view::output::lines(syntax.help().lines()).map(|()| 0);
     }
     // A step may replace this process by its program, so it runs before any thread is started.
     let words = match name {
@@ -131,7 +130,7 @@ fn globals() -> Result<Globals, Failure> {
     let matches = parser.try_get_matches_from(Vec::<OsString>::new());
     let globals = matches.and_then(|matches| Globals::from_arg_matches(&matches));
     let globals =
-        globals.map_err(|error| Failure::usage("", crate::failure::usage::of(&error).0))?;
+        globals.map_err(|error| Failure::usage("", cli_base::failure::usage::of(&error).0))?;
     // Slurm's commands have formats of their own.
     Ok(Globals {
         output: None,

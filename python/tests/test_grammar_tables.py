@@ -1,4 +1,4 @@
-"""The grammars that the command line has too. `cli/src/grammar/tests.rs` reads the same tables, and describes them."""
+"""The grammars that the command line has too. `cli/base/src/grammar/tests.rs` reads and describes the same tables."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from millgrid import InvalidArgument, _files, _grammar, _spec, _submitit, _sweeps, _when
 from millgrid._wire import Duration, jobs
 
-TABLES = Path(__file__).parents[2] / "cli/src/grammar/cases"
+TABLES = Path(__file__).parents[2] / "cli/base/src/grammar/cases"
 NOW = datetime.datetime.fromisoformat("2027-01-03T10:30:00+01:00")
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from reference import PAGES, help_text, job_file, limits, metrics, protos, render
 from reference.constants import Constant
-from reference.sources import ROOT, Programs, rust_sources
+from reference.sources import CLI, ROOT, Programs, rust_sources
 
 PROGRAMS = Programs(Path(os.environ.get("MILLGRID_PROGRAMS", ROOT / "target/ci")))
 NAMES = ["millgrid", "millgrid-coordinator", "millgrid-worker"]
@@ -42,7 +42,7 @@ def test_every_command_and_flag_has_help(program):
 
 
 def test_every_flag_of_the_cli_is_on_its_page():
-    declared = found_in(r"#\[arg\((?![^\n]*\b(?:hide = true|long =))[^\n]*\blong\b.*\n\s*(?:pub\S* )?(\w+):", "cli/src")
+    declared = found_in(r"#\[arg\((?![^\n]*\b(?:hide = true|long =))[^\n]*\blong\b.*\n\s*(?:pub\S* )?(\w+):", *CLI)
     listed = set(re.findall(r"^\| (?:`|<code>)(?:-\w, )?--([\w-]+)", page("reference/cli.md"), re.MULTILINE))
     # Only the hidden commands that `millgrid dev` runs by itself have further flags.
     internal = found_in(r"\n\s*(?:pub\S* )?(\w+):", "cli/src/dev.rs", "cli/src/dev")
@@ -98,9 +98,9 @@ def test_every_cloudwatch_metric_is_documented():
 @pytest.mark.parametrize(
     ("heading", "pattern", "places"),
     [
-        ("millgrid", r"=> (\d+),", ["cli/src/failure.rs", "cli/src/dev/error.rs"]),
-        ("millgrid", r"(?:ExitCode::from|process::exit|return Ok)\((\d+)\)", ["cli/src"]),
-        ("Waiting for a job", r"(?:=> |Own\()(\d+)", ["cli/src/view/outcome.rs"]),
+        ("millgrid", r"=> (\d+),", ["cli/base/src/failure.rs", "cli/src/dev/error.rs"]),
+        ("millgrid", r"(?:ExitCode::from|process::exit|return Ok)\((\d+)\)", CLI),
+        ("Waiting for a job", r"(?:=> |Own\()(\d+)", ["cli/base/src/view/outcome.rs"]),
         ("Slurm commands", r"const \w+: u8 = (\d+);", ["cli/src/slurm"]),
         ("millgrid-coordinator", r"\n    \w+ = (\d+),", ["coordinator/server/src/exit.rs"]),
         ("millgrid-worker", r"const EXIT_\w+: u8 = (\d+);", ["worker/agent/src"]),

@@ -1,10 +1,9 @@
 //! `millgrid accounting`
 
+use cli_base::{connection::context::Context, failure::Failure, terminal::progress, view::counted};
 use proto::{ErrorReason, v1::LoadAccountingRequest};
 use serde::Serialize;
 use tonic::Code;
-
-use crate::{connection::context::Context, failure::Failure, terminal::progress, view::counted};
 
 /// The verbs of accounting.
 #[derive(Debug, Clone, clap::Subcommand)]

@@ -4,19 +4,18 @@ mod exec;
 
 use std::{ffi::OsString, time::Duration};
 
-use proto::v1::ShareDefinitionRequest;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use serde_json::json;
-use tokio::{net::TcpListener, time::timeout};
-
-use crate::{
-    batch::{Address, DefinitionRef, Gateway},
+use batch_gateway::{Address, DefinitionRef, Gateway};
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     loopback,
     terminal::signals::Signals,
     view::output,
 };
+use proto::v1::ShareDefinitionRequest;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::json;
+use tokio::{net::TcpListener, time::timeout};
 
 /// The first version of the rules that has job definitions.
 const RULES: u32 = 9;

@@ -1,16 +1,15 @@
 //! `millgrid budget`
 
-use proto::v1::{
-    BudgetPeriod, DeleteBudgetRequest, ListBudgetsRequest, ListOwnersRequest, SetBudgetRequest,
-};
-
-use crate::{
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::money,
-    submission::costs,
     view::budget::{self, Budget},
 };
+use proto::v1::{
+    BudgetPeriod, DeleteBudgetRequest, ListBudgetsRequest, ListOwnersRequest, SetBudgetRequest,
+};
+use submission::costs;
 
 /// The prefixes of the names that logins give. Only a certificate that was issued by hand has a name without one.
 const LOGIN_PREFIXES: [&str; 3] = ["token:", "oidc:", "aws:"];

@@ -1,14 +1,13 @@
 //! `millgrid cancel`
 
-use proto::v1::CancelJobRequest;
-
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::{duration::proto_duration, numbers},
     tracking::targets::{ACTIVE_STATES, Targets},
     view::counted,
 };
+use proto::v1::CancelJobRequest;
 
 /// Arguments of cancel.
 #[derive(Debug, Clone, clap::Args)]

@@ -5,14 +5,7 @@ mod bootstrap;
 
 use std::{path::PathBuf, time::Duration};
 
-use proto::v1::{
-    ChangeMembersRequest, ConfirmActiveRequest, CreateBackupRequest, GetClusterStatusRequest,
-    GetHistoryRequest, ListBackupsRequest, ListOwnersRequest, ListRevocationsRequest,
-    SetHistoryRequest, SetRevocationRequest, TransferLeaderRequest, change_members_request::Change,
-};
-use serde::Serialize;
-
-use crate::{
+use cli_base::{
     connection::{
         authority::{self, Role},
         context::Context,
@@ -29,6 +22,12 @@ use crate::{
         text,
     },
 };
+use proto::v1::{
+    ChangeMembersRequest, ConfirmActiveRequest, CreateBackupRequest, GetClusterStatusRequest,
+    GetHistoryRequest, ListBackupsRequest, ListOwnersRequest, ListRevocationsRequest,
+    SetHistoryRequest, SetRevocationRequest, TransferLeaderRequest, change_members_request::Change,
+};
+use serde::Serialize;
 
 const HISTORY_HELP: &str = "Show, or set, how long ended jobs stay in memory before they move to the history.
 

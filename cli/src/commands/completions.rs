@@ -4,15 +4,14 @@ use std::{io::Write, time::Duration};
 
 use clap::{Arg, Command, FromArgMatches};
 use clap_complete::Shell;
-use proto::v1::ListJobsRequest;
-
-use crate::{
+use cli_base::{
     connection::{context::Context, globals::Globals},
     failure::{Failure, usage},
     grammar::words::Word,
     tracking::targets::{ACTIVE_STATES, FINAL_STATES},
     view::output,
 };
+use proto::v1::ListJobsRequest;
 
 /// The longest that a press of Tab waits for the grid, unless a timeout is given.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,7 +65,7 @@ pub async fn run(args: &Args, command: &mut Command) -> Result<(), Failure> {
 
 /// Whether the word after these is a job: that of an argument whose value is named `JOB`.
 fn takes_job(command: &Command, words: &[String]) -> bool {
-    let (_, verb) = usage::verb_of(command, words);
+    let (_, verb) = super::usage::verb_of(command, words);
     let last = words.last().map_or("", String::as_str);
     let is_last = |option: &&Arg| {
         option

@@ -1,6 +1,6 @@
 //! `millgrid config`
 
-use crate::{connection::context::Context, failure::Failure};
+use cli_base::{connection::context::Context, failure::Failure};
 
 /// The verbs of config.
 #[derive(Debug, Clone, clap::Subcommand)]

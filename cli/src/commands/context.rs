@@ -5,10 +5,7 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use toml_edit::{Array, Table, value};
-use tonic::transport::Uri;
-
-use crate::{
+use cli_base::{
     connection::{
         config::{self, contexts, origins},
         globals::{Globals, given},
@@ -19,6 +16,8 @@ use crate::{
     terminal,
     view::output::Formatter,
 };
+use toml_edit::{Array, Table, value};
+use tonic::transport::Uri;
 
 /// The verbs of context.
 #[derive(Debug, Clone, clap::Subcommand)]

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{
+use cli_base::{
     connection::{
         context::Context,
         s3::{Location, Store},

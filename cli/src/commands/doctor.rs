@@ -7,16 +7,7 @@ mod route;
 
 use std::time::{Duration, SystemTime};
 
-use proto::v1::{
-    ClusterStatus, GetCallerRequest, GetClusterStatusRequest, GetMemberRequest, Member, WorkerState,
-};
-use tokio::{
-    net::{TcpStream, lookup_host},
-    time::{Instant, timeout},
-};
-use tonic::{Code, transport::Uri};
-
-use crate::{
+use cli_base::{
     connection::{context::Context, s3::Location},
     failure::Failure,
     grammar::{duration, words::Word},
@@ -26,6 +17,14 @@ use crate::{
         times::{self, certificate_remark, moment},
     },
 };
+use proto::v1::{
+    ClusterStatus, GetCallerRequest, GetClusterStatusRequest, GetMemberRequest, Member, WorkerState,
+};
+use tokio::{
+    net::{TcpStream, lookup_host},
+    time::{Instant, timeout},
+};
+use tonic::{Code, transport::Uri};
 
 /// The timeout of each call to one coordinator.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -224,7 +223,7 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
         return Finding::doubtful(endpoint, detail, "synchronize both clocks with NTP");
     }
     let ours = env!("BUILD_RELEASE");
-    let theirs = crate::view::cluster::release(&member.version, &member.commit);
+    let theirs = cli_base::view::cluster::release(&member.version, &member.commit);
     let detail = format!(
         "{name} answers, release {theirs}; {} ms away",
         took.as_millis()
@@ -403,7 +402,7 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
 fn versions(status: &ClusterStatus) -> Option<Finding> {
     let known = || status.members.iter().filter(|member| member.reachable);
     let release = |member: &proto::v1::MemberStatus| {
-        crate::view::cluster::release(&member.version, &member.commit)
+        cli_base::view::cluster::release(&member.version, &member.commit)
     };
     let first = release(known().next()?);
     if known().all(|member| release(member) == first) {

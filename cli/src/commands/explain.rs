@@ -2,16 +2,15 @@
 
 mod log;
 
-use proto::v1::{self, ExplainJobRequest, IndexRange, ListTasksRequest};
-
-use crate::{
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    submission::missing_file,
     tracking::{advice, details},
     view::{explanation::Explanation, output::Format, rows},
 };
+use proto::v1::{self, ExplainJobRequest, IndexRange, ListTasksRequest};
+use submission::missing_file;
 
 /// Arguments of explain.
 #[derive(Debug, Clone, clap::Args)]

@@ -1,14 +1,13 @@
 //! `millgrid folders`
 
-use proto::v1::GetFoldersRequest;
-use serde::Serialize;
-use serde_json::json;
-
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     view::{Column, Row, output},
 };
+use proto::v1::GetFoldersRequest;
+use serde::Serialize;
+use serde_json::json;
 
 /// Arguments of folders.
 #[derive(Debug, Clone, clap::Args)]

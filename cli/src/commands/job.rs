@@ -8,18 +8,10 @@ mod set;
 
 use std::time::{Duration, Instant};
 
-use indicatif::HumanBytes;
-use proto::v1::{
-    DeleteResultsRequest, HoldJobRequest, ListResultsRequest, ReleaseJobRequest, RemoveJobRequest,
-    ResultFile,
-};
-use serde::Serialize;
-
-use crate::{
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    submission::job_file::export,
     tracking::{
         results,
         targets::{ACTIVE_STATES, FINAL_STATES, Targets},
@@ -30,6 +22,13 @@ use crate::{
         output::{self, Format},
     },
 };
+use indicatif::HumanBytes;
+use proto::v1::{
+    DeleteResultsRequest, HoldJobRequest, ListResultsRequest, ReleaseJobRequest, RemoveJobRequest,
+    ResultFile,
+};
+use serde::Serialize;
+use submission::job_file::export;
 
 /// The verbs of job.
 #[derive(Debug, Clone, clap::Subcommand)]

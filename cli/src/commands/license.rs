@@ -1,10 +1,9 @@
 //! `millgrid license`
 
-use proto::v1::{ListLicensesRequest, SetLicenseRequest};
-
-use crate::{
+use cli_base::{
     connection::context::Context, failure::Failure, grammar::numbers, view::license::License,
 };
+use proto::v1::{ListLicensesRequest, SetLicenseRequest};
 
 /// The verbs of license.
 #[derive(Debug, Clone, clap::Subcommand)]

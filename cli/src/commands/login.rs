@@ -2,13 +2,7 @@
 
 use std::{fs, path::PathBuf};
 
-use client::JoinToken;
-use proto::v1::{
-    Door, GetCallerRequest, IdentityProvider,
-    issue_certificate_request::{AwsProof, OidcProof, Proof},
-};
-
-use crate::{
+use cli_base::{
     connection::{
         config::{self, contexts},
         context::Context,
@@ -20,6 +14,11 @@ use crate::{
         access::Caller,
         times::{local, moment},
     },
+};
+use client::JoinToken;
+use proto::v1::{
+    Door, GetCallerRequest, IdentityProvider,
+    issue_certificate_request::{AwsProof, OidcProof, Proof},
 };
 
 /// Arguments of login.

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use futures::future::try_join_all;
-use proto::v1::{self, ListTasksRequest, LogStream, ReadLogsRequest, TaskState};
-
-use crate::{
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::{duration, pattern::Pattern, selector::Selector, words::Word},
@@ -15,6 +12,8 @@ use crate::{
     },
     view::{call_frames, outcome},
 };
+use futures::future::try_join_all;
+use proto::v1::{self, ListTasksRequest, LogStream, ReadLogsRequest, TaskState};
 
 /// Most tasks that are followed from a list; a whole job is followed by a watch, at any size.
 const MAX_LISTED: usize = 100_000;

@@ -5,10 +5,7 @@ mod watch;
 
 use std::time::{Duration, SystemTime};
 
-use proto::v1::{self, JobState, ListJobsRequest};
-use tokio::sync::mpsc;
-
-use crate::{
+use cli_base::{
     connection::{context::Context, names},
     failure::Failure,
     grammar::{duration, pairs, words},
@@ -18,6 +15,8 @@ use crate::{
         output::{Format, PagedList},
     },
 };
+use proto::v1::{self, JobState, ListJobsRequest};
+use tokio::sync::mpsc;
 
 /// Rows of a table, unless more are asked for.
 const TABLE_ROWS: usize = 50;

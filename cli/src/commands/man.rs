@@ -10,8 +10,7 @@ use clap_mangen::{
     Man,
     roff::{Roff, roman},
 };
-
-use crate::failure::Failure;
+use cli_base::failure::Failure;
 
 /// Arguments of man.
 #[derive(Debug, Clone, clap::Args)]

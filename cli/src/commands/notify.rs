@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use cli_base::{connection::context::Context, failure::Failure, grammar::Malformed};
 use proto::v1::ReportProgressRequest;
 use tokio::time::Instant;
-
-use crate::{connection::context::Context, failure::Failure, grammar::Malformed};
 
 /// The default timeout of a report, so that an unreachable grid doesn't hold up the task.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,12 +7,7 @@ mod trace_file;
 
 use std::time::Duration;
 
-use proto::v1::{
-    Capacity, DeletePoolRequest, GetPoolRequest, ListPoolsRequest, MachinePrice, PoolSettings,
-    SetPoolRequest, SharedLimit,
-};
-
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::{
@@ -21,6 +16,10 @@ use crate::{
         numbers, pairs, resources,
     },
     view::{output::Format, pool::Pool},
+};
+use proto::v1::{
+    Capacity, DeletePoolRequest, GetPoolRequest, ListPoolsRequest, MachinePrice, PoolSettings,
+    SetPoolRequest, SharedLimit,
 };
 
 /// The verbs of pool.

@@ -2,13 +2,7 @@
 
 mod settings;
 
-use proto::v1::{
-    CreateQueueRequest, DeleteQueueRequest, GetFairShareRequest, GetQueueRequest, QueueSettings,
-    QuotaSettings, SetFairShareRequest, SetQueueRequest, SetQuotaRequest,
-};
-
-use self::settings::{Quota, Settings};
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::{duration::proto_duration, numbers},
@@ -17,6 +11,12 @@ use crate::{
         queue::{Deleted, FairShare, Queue},
     },
 };
+use proto::v1::{
+    CreateQueueRequest, DeleteQueueRequest, GetFairShareRequest, GetQueueRequest, QueueSettings,
+    QuotaSettings, SetFairShareRequest, SetQueueRequest, SetQuotaRequest,
+};
+
+use self::settings::{Quota, Settings};
 
 /// The verbs of queue.
 #[derive(Debug, Clone, clap::Subcommand)]

@@ -9,11 +9,7 @@ use std::{
     time::Duration,
 };
 
-use proto::v1::{IndexRange, Job, JobChange, JobState, Resources, RetryJobRequest, TaskState};
-
-use self::dependents::{DependentScope, Retries};
-use super::{job::fetch, wait};
-use crate::{
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::{
@@ -21,13 +17,17 @@ use crate::{
         pairs::{self, Variable},
         resources,
     },
-    submission::{
-        change::{self, NewProject},
-        image,
-    },
     tracking::targets::Targets,
     view::some,
 };
+use proto::v1::{IndexRange, Job, JobChange, JobState, Resources, RetryJobRequest, TaskState};
+use submission::{
+    change::{self, NewProject},
+    image,
+};
+
+use self::dependents::{DependentScope, Retries};
+use super::{job::fetch, wait};
 
 /// Arguments of retry.
 #[derive(Debug, Clone, clap::Args)]

@@ -1,10 +1,9 @@
 //! `millgrid role`
 
-use proto::v1::{ListRolesRequest, RoleBinding, SetRoleRequest, UserRole};
-
-use crate::{
+use cli_base::{
     connection::context::Context, failure::Failure, grammar::role::Role, view::access::Binding,
 };
+use proto::v1::{ListRolesRequest, RoleBinding, SetRoleRequest, UserRole};
 
 /// The verbs of role.
 #[derive(Debug, Clone, clap::Subcommand)]

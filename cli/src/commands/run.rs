@@ -3,24 +3,24 @@
 use std::{path::PathBuf, slice};
 
 use clap::builder::FalseyValueParser;
+use cli_base::{
+    connection::context::Context,
+    failure::Failure,
+    tracking::input,
+    view::times::{local, moment},
+};
 use proto::v1::{Job, JobSpec};
+use submission::{
+    build::{self, Positionals, PreparedJob},
+    fetch_directory, image,
+    options::Options,
+    send,
+};
 
 use super::{
     job::fetch,
     submit,
     task::forward::{self, Listener, Ports},
-};
-use crate::{
-    connection::context::Context,
-    failure::Failure,
-    submission::{
-        build::{self, Positionals, PreparedJob},
-        fetch_directory, image,
-        options::Options,
-        send,
-    },
-    tracking::input,
-    view::times::{local, moment},
 };
 
 /// Arguments of run.

@@ -2,11 +2,7 @@
 
 mod set;
 
-use jiff::{SignedDuration, Timestamp, civil::Date};
-use proto::v1;
-
-pub use self::set::set_from_file;
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::{Malformed, duration, moment},
@@ -16,6 +12,10 @@ use crate::{
         schedule::Schedule,
     },
 };
+use jiff::{SignedDuration, Timestamp, civil::Date};
+use proto::v1;
+
+pub use self::set::set_from_file;
 
 /// The verbs of schedule.
 #[derive(Debug, Clone, clap::Subcommand)]

@@ -1,6 +1,7 @@
 //! `millgrid schema`
 
-use crate::{failure::Failure, submission::job_file, view::output};
+use cli_base::{failure::Failure, view::output};
+use submission::job_file;
 
 /// The verbs of schema.
 #[derive(Debug, Clone, clap::Subcommand)]

@@ -1,8 +1,7 @@
 //! `millgrid secret`
 
+use cli_base::{connection::context::Context, failure::Failure, view::access::Secret};
 use proto::v1::{ListSecretsRequest, SecretGrant, SetSecretRequest};
-
-use crate::{connection::context::Context, failure::Failure, view::access::Secret};
 
 /// The verbs of secret.
 #[derive(Debug, Clone, clap::Subcommand)]

@@ -1,8 +1,6 @@
 //! `millgrid show`
 
-use proto::v1::{self, ListTasksRequest};
-
-use crate::{
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
@@ -15,6 +13,7 @@ use crate::{
         task::Task,
     },
 };
+use proto::v1::{self, ListTasksRequest};
 
 /// Tasks of a table.
 const TABLE_ROWS: usize = 1000;

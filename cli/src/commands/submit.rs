@@ -6,13 +6,9 @@ mod plan;
 use std::{path::PathBuf, slice, time::Duration};
 
 use clap::builder::FalseyValueParser;
-use proto::v1::Job;
-
-use super::{job::fetch, wait};
-use crate::{
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
-    submission::{fetch_directory, image, missing_file, send, stdin, workload::Workload},
     terminal::{self, progress::Progress, tell},
     tracking::{
         advice, blocked,
@@ -26,6 +22,10 @@ use crate::{
         times::{local, moment},
     },
 };
+use proto::v1::Job;
+use submission::{fetch_directory, image, missing_file, send, stdin, workload::Workload};
+
+use super::{job::fetch, wait};
 
 /// A `--timeout` of this length, on a submit that doesn't wait, was probably meant for the tasks.
 const SUSPICIOUS_TIMEOUT: Duration = Duration::from_secs(600);

@@ -5,17 +5,17 @@
 
 use std::{env, time::Duration};
 
-use proto::v1::{GetClusterStatusRequest, ListJobsRequest, ListPoolsRequest};
-use serde::Serialize;
-use serde_json::{Value, json};
-
-use super::doctor;
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     terminal,
     view::{cluster::Status, job::Job, output, pool::Pool, queue::Queue, worker::Worker},
 };
+use proto::v1::{GetClusterStatusRequest, ListJobsRequest, ListPoolsRequest};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::doctor;
 
 const JOB_FIELDS: &str =
     "id state held queue priority task_count tasks exit_code cause create_time start_time end_time";

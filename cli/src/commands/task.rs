@@ -12,6 +12,12 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
+use cli_base::{
+    connection::context::{self, Context},
+    failure::Failure,
+    grammar::selector::Selector,
+    terminal::{self, Sink, signals::Signals},
+};
 use proto::{
     limits::EXEC_PIECE_BYTES,
     v1::{
@@ -24,13 +30,6 @@ use tokio::{
     signal::unix::{SignalKind, signal},
     task::spawn_blocking,
     time::{Instant, sleep},
-};
-
-use crate::{
-    connection::context::{self, Context},
-    failure::Failure,
-    grammar::selector::Selector,
-    terminal::{self, Sink, signals::Signals},
 };
 
 /// The keep-alive interval; a worker kills a command after a minute without one.

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use client::JoinToken;
-use proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, UserRole};
-use serde::Serialize;
-
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::{duration::proto_duration, numbers, pairs},
     view::access::Token,
 };
+use client::JoinToken;
+use proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, UserRole};
+use serde::Serialize;
 
 /// The verbs of token.
 #[derive(Debug, Clone, clap::Subcommand)]

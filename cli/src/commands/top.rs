@@ -16,6 +16,13 @@ use std::{
     time::Duration,
 };
 
+use cli_base::{
+    connection::context::Context,
+    failure::Failure,
+    terminal::{self, colour, signals::Signals},
+    tracking::live_list::{self, LiveJobList},
+    view::output::{self, Format},
+};
 use ratatui::{
     DefaultTerminal,
     crossterm::event::{self, Event, KeyCode, KeyModifiers},
@@ -26,13 +33,6 @@ use tokio::{
 };
 
 use self::model::{Model, Tab};
-use crate::{
-    connection::context::Context,
-    failure::Failure,
-    terminal::{self, colour, signals::Signals},
-    tracking::live_list::{self, LiveJobList},
-    view::output::{self, Format},
-};
 
 /// The shortest interval between redraws. A key press redraws at once.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);

@@ -9,22 +9,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use proto::v1::GetCallerRequest;
-use tokio::{process::Command, sync::mpsc, time::sleep_until};
-
-use crate::{
+use cli_base::{
     connection::{
         context::{self, Context},
         globals::Globals,
         oidc::Browser,
     },
-    dashboard::{Access, Server, Session},
     failure::Failure,
     grammar::selector::JobRef,
     loopback,
     terminal::signals::Signals,
     view::output::{self, Format},
 };
+use proto::v1::GetCallerRequest;
+use tokio::{process::Command, sync::mpsc, time::sleep_until};
+
+use crate::dashboard::{Access, Server, Session};
 
 const DEFAULT_PORT: u16 = 7270;
 /// The pause between reads of a terminal that belongs to another job of the shell.

@@ -1,8 +1,7 @@
 //! `millgrid version`
 
+use cli_base::{failure::Failure, view::output::Formatter};
 use serde::Serialize;
-
-use crate::{failure::Failure, view::output::Formatter};
 
 #[derive(Serialize)]
 struct Version {

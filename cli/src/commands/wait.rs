@@ -2,11 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::v1::{
-    Cause, IndexRange, Job, ListTasksRequest, Task, WatchJobsRequest, WatchJobsResponse,
-};
-
-use crate::{
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::{
@@ -20,6 +16,9 @@ use crate::{
         outcome::{self, Outcome},
         output::Format,
     },
+};
+use proto::v1::{
+    Cause, IndexRange, Job, ListTasksRequest, Task, WatchJobsRequest, WatchJobsResponse,
 };
 
 /// Jobs that one watch may name.

@@ -1,8 +1,7 @@
 //! `millgrid worker`
 
+use cli_base::{connection::context::Context, failure::Failure, view::worker::Worker};
 use proto::v1::{CordonWorkerRequest, DrainWorkerRequest, GetWorkerRequest, UncordonWorkerRequest};
-
-use crate::{connection::context::Context, failure::Failure, view::worker::Worker};
 
 /// The verbs of worker.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -71,7 +70,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
                 .iter()
                 .filter(|_| context.output.asked().is_none())
                 .filter_map(Worker::sandbox);
-            return sandboxes.try_for_each(|said| crate::view::output::line(&said));
+            return sandboxes.try_for_each(|said| cli_base::view::output::line(&said));
         }
         Verb::Drain {
             names: Names { names },

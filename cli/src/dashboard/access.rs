@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::loopback::Secret;
+use cli_base::loopback::Secret;
 
 const CODE_LIFETIME: Duration = Duration::from_secs(60);
 /// Unused codes; a further one displaces the oldest.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use cli_base::loopback::{Connection, Handler, Request, Response, TEXT, response};
 use hyper::{
     Method, StatusCode,
     header::{self, HeaderValue},
 };
 
 use super::{Server, socket};
-use crate::loopback::{Connection, Handler, Request, Response, TEXT, response};
 
 /// The files of the page: path, media type and content.
 const FILES: [(&str, &str, &[u8]); 5] = [

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use cli_base::loopback::Connection;
 use futures::{SinkExt, StreamExt};
 use hyper_tungstenite::{
     HyperWebsocketStream as Socket,
@@ -27,7 +28,6 @@ use super::{
     frame::{self, CallError, Reply, Request},
     methods::Call,
 };
-use crate::loopback::Connection;
 
 /// The largest frame from the page.
 const MAX_FRAME_BYTES: usize = 256 << 10;

@@ -1,10 +1,11 @@
 //! The context `dev` in the user's configuration, which is used when no other is chosen.
 
-use super::{error::DevError, record::Record, state::State};
-use crate::{
+use cli_base::{
     connection::config::{self, DEV_CONTEXT, contexts},
     terminal::tell,
 };
+
+use super::{error::DevError, record::Record, state::State};
 
 /// Writes `[context.dev]`. A configuration file that can't be changed doesn't fail the start of the grid.
 pub fn write(state: &State, record: &Record) {

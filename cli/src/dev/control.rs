@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use cli_base::terminal::tell;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +16,6 @@ use super::{
     state::{self, State},
     stop, tree,
 };
-use crate::terminal::tell;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The timeout for SIGKILL or SIGSTOP to take effect.

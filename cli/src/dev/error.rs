@@ -1,6 +1,6 @@
 use std::{io, path::PathBuf};
 
-use crate::{
+use cli_base::{
     connection::authority,
     terminal::{self, tell},
 };
@@ -60,7 +60,7 @@ pub enum DevError {
     #[error("can't find 13 free ports between {from} and {to}; choose others with --port-base")]
     NoPorts { from: u16, to: u16 },
     #[error(
-        "`{0}` is not in the same directory as this program; build all three binaries with `cargo build --release --bins`"
+        "`{0}` is not in the same directory as this program; install all programs with `cargo xtask install`"
     )]
     NoBinary(PathBuf),
     #[error("{name} ended ({how}); the end of {log}:\n{tail}")]

@@ -2,6 +2,7 @@
 
 use std::{env, fs, time::Duration};
 
+use cli_base::{connection::authority::Role, grammar::duration::proto_duration};
 use proto::v1::{Capacity, PoolSettings, SetPoolRequest};
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
     state::State,
     tree, users,
 };
-use crate::{connection::authority::Role, grammar::duration::proto_duration};
 
 /// A machine that is idle this long is stopped. The time is short because a user is watching.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);

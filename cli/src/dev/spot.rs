@@ -6,11 +6,11 @@ use std::{
     time::Duration,
 };
 
+use cli_base::{grammar::duration, local::files, terminal::tell};
 use jiff::Timestamp;
 use serde::Serialize;
 
 use super::{error::DevError, record::Kind, state::State};
-use crate::{grammar::duration, local::files, terminal::tell};
 
 /// The longest notice of a simulated Spot interruption. EC2 gives two minutes.
 const MAX_NOTICE: Duration = Duration::from_secs(24 * 3600);

@@ -2,6 +2,11 @@
 
 use std::{env, fs, path::Path, time::Duration};
 
+use cli_base::{
+    connection::authority::{self, Role},
+    terminal::{signals::Signals, tell},
+    view::{counted, worker::memory},
+};
 use proto::v1::Worker;
 use tokio::{
     net::TcpStream,
@@ -22,11 +27,6 @@ use super::{
     state::State,
     status::say,
     stop,
-};
-use crate::{
-    connection::authority::{self, Role},
-    terminal::{signals::Signals, tell},
-    view::{counted, worker::memory},
 };
 
 /// The polling interval while waiting for a process or the grid to come up.

@@ -6,11 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use cli_base::local::files;
 use rustix::fs::FlockOperation;
 use walkdir::WalkDir;
 
 use super::{error::DevError, record::Record};
-use crate::local::files;
 
 /// Entries that a start may create in the folder before it writes the record.
 const INITIAL_ENTRIES: [&str; 8] = [
@@ -304,7 +304,7 @@ fn resolved(path: PathBuf) -> Result<PathBuf, DevError> {
 }
 
 fn default_path() -> Result<PathBuf, DevError> {
-    let folder = crate::local::user_state::folder();
+    let folder = cli_base::local::user_state::folder();
     let folder = folder.ok_or_else(|| {
         DevError::Other("HOME is not set; choose a directory with --state".to_owned())
     })?;

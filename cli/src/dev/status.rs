@@ -1,5 +1,6 @@
 use std::{fmt::Write, path::Path};
 
+use cli_base::{connection::authority::Files, terminal};
 use serde::Serialize;
 
 use super::{
@@ -9,7 +10,6 @@ use super::{
     state::State,
     tree,
 };
-use crate::{connection::authority::Files, terminal};
 
 /// `dev status -o json`.
 #[derive(Debug, Serialize)]

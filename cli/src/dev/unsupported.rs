@@ -1,7 +1,7 @@
 //! `millgrid dev` on other systems than Linux, where workers can't run. It takes the place of `dev.rs`, and has all that the
 //! rest of the program may use of that.
 
-use crate::connection::context::DevGrid;
+use cli_base::connection::context::DevGrid;
 
 /// Whatever follows `dev`.
 #[derive(Debug, Clone, clap::Args)]
@@ -18,7 +18,7 @@ pub const DEFAULT_GRID: DevGrid = DevGrid {
 
 /// Says why it doesn't work here; the result is the exit code.
 pub async fn run(_args: Args, json: bool) -> u8 {
-    let failure = crate::failure::Failure::local("`millgrid dev` needs Linux").hint(
+    let failure = cli_base::failure::Failure::local("`millgrid dev` needs Linux").hint(
         "run it in a Linux virtual machine, create a grid with `millgrid aws up`, or join one with `millgrid login`",
     );
     failure.report(json, "millgrid dev");

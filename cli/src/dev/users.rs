@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use proto::v1::{ListRolesRequest, RoleBinding, SetRoleRequest, UserRole};
-
-use super::{error::DevError, state::State};
-use crate::{
+use cli_base::{
     connection::authority::{self, Files},
     grammar::role::Role,
 };
+use proto::v1::{ListRolesRequest, RoleBinding, SetRoleRequest, UserRole};
+
+use super::{error::DevError, state::State};
 
 /// The certificate and key of the user who started the grid, who may do everything.
 pub fn owner(state: &State) -> Files {

@@ -1,8 +1,8 @@
-//! `millgrid aws` in a build without the feature `aws`. It takes the place of `installer.rs`.
+//! `millgrid aws` in a build without the feature `aws`. It takes the place of the crate `installer`.
 
 use std::path::Path;
 
-use crate::{connection::globals::Globals, failure::Failure};
+use cli_base::{connection::globals::Globals, failure::Failure};
 
 /// Whatever follows `aws`.
 #[derive(Debug, Clone, clap::Subcommand)]

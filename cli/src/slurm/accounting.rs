@@ -1,16 +1,17 @@
 //! `sacct`: the accounting records of jobs.
 
+use cli_base::{
+    connection::context::Context, failure::Failure, grammar::moment::with_two_digit_hour,
+    view::output,
+};
 use jiff::{Span, Timestamp, ToSpan, ZonedDateTime, civil};
+use submission::sbatch::getopt::Syntax;
 
 use super::{
     columns::{self, Column, ColumnStyle},
     layout::{self, Cell},
     listing::{self, Filter, Line},
     state::{self, States},
-};
-use crate::{
-    connection::context::Context, failure::Failure, grammar::moment::with_two_digit_hour,
-    submission::sbatch::getopt::Syntax, view::output,
 };
 
 pub(super) const SYNTAX: Syntax = Syntax {
@@ -75,7 +76,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut users = given.list("user");
     // The default is the caller's own jobs of today.
     if users.is_empty() && selectors.is_empty() && !given.flag("allusers") {
-        users.push(crate::local::user::name());
+        users.push(cli_base::local::user::name());
     }
     let now = ZonedDateTime::now();
     let time = |text: Option<String>| text.map(|text| moment(&text, &now)).transpose();
@@ -107,7 +108,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         spread,
     };
     let mut lines = listing::lines(&context.grid()?, &filter).await?;
-    let submitted = |line: &Line| crate::view::times::moment(line.job.create_time);
+    let submitted = |line: &Line| cli_base::view::times::moment(line.job.create_time);
     lines.retain(|line| end.is_none_or(|end| submitted(line).is_none_or(|time| time <= end)));
     if headers {
         write(&cells, &join, |(name, _)| name.to_owned())?;

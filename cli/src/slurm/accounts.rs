@@ -1,7 +1,7 @@
 //! `sacctmgr` and `sshare`. A grid has no accounts, so their lists are empty; Snakemake asks both before it uses an account,
 //! and accepts any when they are.
 
-use crate::{failure::Failure, terminal::tell};
+use cli_base::{failure::Failure, terminal::tell};
 
 /// The commands, by name.
 pub const NAMES: [&str; 2] = ["sacctmgr", "sshare"];

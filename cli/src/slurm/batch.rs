@@ -9,25 +9,21 @@ pub use self::{
 };
 
 use bytes::Bytes;
+use cli_base::{
+    connection::context::Context, failure::Failure, grammar::array, terminal::tell, view::output,
+};
 use proto::{
     template,
     v1::{IndexRange, Job, JobState, LocalFile},
 };
+use submission::{
+    build::{self, Positionals, PreparedJob},
+    sbatch::{self, Header, SYNTAX},
+    send,
+};
 
 use super::{environment, listing, wrapper};
-use crate::{
-    commands::wait,
-    connection::context::Context,
-    failure::Failure,
-    grammar::array,
-    submission::{
-        build::{self, Positionals, PreparedJob},
-        sbatch::{self, Header, SYNTAX},
-        send,
-    },
-    terminal::tell,
-    view::output,
-};
+use crate::commands::wait;
 
 /// The exit code for an option that can't be read.
 const BAD_OPTION: u8 = 255;

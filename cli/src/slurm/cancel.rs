@@ -1,19 +1,19 @@
 //! `scancel`: ends jobs.
 
+use cli_base::{
+    connection::context::Context,
+    failure::Failure,
+    grammar::selector::{JobRef, Selector},
+    terminal::tell,
+};
 use jiff::Timestamp;
 use proto::v1::CancelJobRequest;
+use submission::sbatch::getopt::Syntax;
 use tonic::Code;
 
 use super::{
     listing::{self, Filter, Line},
     state::States,
-};
-use crate::{
-    connection::context::Context,
-    failure::Failure,
-    grammar::selector::{JobRef, Selector},
-    submission::sbatch::getopt::Syntax,
-    terminal::tell,
 };
 
 pub(super) const SYNTAX: Syntax = Syntax {
@@ -47,7 +47,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut users = given.list("user");
     let states = given.take("state");
     if given.flag("me") {
-        users.push(crate::local::user::name());
+        users.push(cli_base::local::user::name());
     }
     // All of a job is ended at once, its script and its steps.
     given.pass("batch full verbose ctld hurry");
@@ -67,7 +67,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     if filtered {
         // Without users or job ids, only the caller's jobs are selected.
         if users.is_empty() && selectors.is_empty() {
-            users.push(crate::local::user::name());
+            users.push(cli_base::local::user::name());
         }
         let whole = states.is_none() && nodes.is_empty() && selectors.is_empty();
         let states = states.map_or(Ok(States::unended()), |states| States::parse(&states))?;
@@ -121,13 +121,16 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
             // As in Slurm, cancelling an unknown job is no error.
             Err(error) if error.code() == Code::NotFound => {
                 if !quiet {
-                    tell!("scancel: {}", crate::terminal::one_line(&error.to_string()));
+                    tell!(
+                        "scancel: {}",
+                        cli_base::terminal::one_line(&error.to_string())
+                    );
                 }
             }
             Err(error) if error.code() == Code::PermissionDenied => {
                 tell!(
                     "scancel: error: Kill job error on job id {job_id}: {}",
-                    crate::terminal::one_line(&error.to_string())
+                    cli_base::terminal::one_line(&error.to_string())
                 );
                 code = 1;
             }

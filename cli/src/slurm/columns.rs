@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
+use cli_base::{
+    grammar::needs::DEFAULT_CPU_MILLI,
+    view::times::{Moment, between, moment},
+};
 use jiff::{Timestamp, tz::TimeZone};
 use proto::{
     constraint::WORKER_LABEL,
     v1::{Cause, Constraint, Resources},
 };
+use submission::sbatch::GPU_MODEL_LABEL;
 
 use super::{
     layout::Field,
     listing::{Line, Part},
     state, wrapper,
-};
-use crate::{
-    grammar::needs::DEFAULT_CPU_MILLI,
-    submission::sbatch::GPU_MODEL_LABEL,
-    view::times::{Moment, between, moment},
 };
 
 /// The content of a column.

@@ -4,14 +4,7 @@ mod show;
 
 use std::{borrow::Cow, process::Stdio};
 
-use proto::v1::{
-    HoldJobRequest, IndexRange, ListTasksRequest, ReleaseJobRequest, RequeueJobRequest,
-    RetryJobRequest, SetJobRequest, TaskState,
-};
-use tonic::Code;
-
-use super::{step, wrapper::REQUEUE};
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::{
@@ -19,10 +12,17 @@ use crate::{
         selector::{JobRef, Selector},
         slurm,
     },
-    submission::sbatch::getopt::Syntax,
     terminal::tell,
     view::output,
 };
+use proto::v1::{
+    HoldJobRequest, IndexRange, ListTasksRequest, ReleaseJobRequest, RequeueJobRequest,
+    RetryJobRequest, SetJobRequest, TaskState,
+};
+use submission::sbatch::getopt::Syntax;
+use tonic::Code;
+
+use super::{step, wrapper::REQUEUE};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "scontrol",

@@ -7,10 +7,9 @@ use std::{
     os::unix::ffi::OsStrExt,
 };
 
+use cli_base::grammar::Malformed;
 use proto::secrets::is_variable;
 use serde::{Deserialize, Serialize};
-
-use crate::grammar::Malformed;
 
 /// The variables that are passed to the job: the value of `--export`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use cli_base::{connection::context::Context, failure::Failure, local::files, view::output};
+
 use super::NAMES;
-use crate::{connection::context::Context, failure::Failure, local::files, view::output};
 
 /// The verbs of slurm.
 #[derive(Debug, Clone, clap::Subcommand)]

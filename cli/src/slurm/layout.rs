@@ -2,7 +2,7 @@
 
 use std::iter::repeat_n;
 
-use crate::{failure::Failure, view::output};
+use cli_base::{failure::Failure, view::output};
 
 /// A column of a listing.
 pub trait Field: Copy {
@@ -57,7 +57,7 @@ impl<T> Cell<T> {
     /// Pads or truncates the text to the width; with `mark`, truncated text ends in `+`.
     pub fn write(&self, text: &str, mark: bool) -> String {
         // Names are chosen by other users, and may hold control characters.
-        let text = crate::terminal::one_line(text);
+        let text = cli_base::terminal::one_line(text);
         let length = text.chars().count();
         if self.width == 0 {
             return text.into_owned();

@@ -7,16 +7,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, TryStreamExt, stream};
-use jiff::Timestamp;
-use proto::v1::{
-    ExplainJobRequest, GetCallerRequest, Job, JobState, ListJobsRequest, ListTasksRequest, Task,
-    TaskState,
-};
-use tonic::Code;
-
-use super::state::{self, State, States};
-use crate::{
+use cli_base::{
     connection::context,
     failure::Failure,
     grammar::{
@@ -24,10 +15,19 @@ use crate::{
         selector::{JobRef, Selector},
         slurm,
     },
-    submission::sbatch::{self, OptionError, getopt::ParsedArgs},
     tracking::targets::{ACTIVE_STATES, FINAL_STATES},
     view::times::moment,
 };
+use futures::{StreamExt, TryStreamExt, stream};
+use jiff::Timestamp;
+use proto::v1::{
+    ExplainJobRequest, GetCallerRequest, Job, JobState, ListJobsRequest, ListTasksRequest, Task,
+    TaskState,
+};
+use submission::sbatch::{self, OptionError, getopt::ParsedArgs};
+use tonic::Code;
+
+use super::state::{self, State, States};
 
 /// Jobs that are fetched concurrently.
 const PARALLEL_CALLS: usize = 16;
@@ -164,7 +164,7 @@ pub fn nodes(given: &mut ParsedArgs, option: &'static str) -> Result<Vec<String>
 
 /// All lines, by the jobs' numbers.
 pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Failure> {
-    let own = crate::local::user::name();
+    let own = cli_base::local::user::name();
     let me = caller(grid).await;
     let is_mine = |job: &Job| me.as_deref() == Some(job.owner.as_str());
     let user = |job: &Job| {

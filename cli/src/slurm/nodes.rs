@@ -2,18 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use cli_base::{connection::context::Context, failure::Failure, view::output};
 use proto::v1::{Queue, Worker, WorkerState};
+use submission::sbatch::{GPU_MODEL_LABEL, getopt::Syntax};
 
 use super::{
     columns,
     layout::{self, Cell, Field, Letters},
     listing,
-};
-use crate::{
-    connection::context::Context,
-    failure::Failure,
-    submission::sbatch::{GPU_MODEL_LABEL, getopt::Syntax},
-    view::output,
 };
 
 pub(super) const SYNTAX: Syntax = Syntax {

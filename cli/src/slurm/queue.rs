@@ -2,19 +2,15 @@
 
 use std::{cmp::Reverse, time::Duration};
 
+use cli_base::{connection::context::Context, failure::Failure, view::output};
 use jiff::Timestamp;
+use submission::sbatch::getopt::{ParsedArgs, Syntax};
 
 use super::{
     columns::{self, Column, ColumnStyle},
     layout::{self, Letters},
     listing::{self, Filter, Line},
     state::{self, States},
-};
-use crate::{
-    connection::context::Context,
-    failure::Failure,
-    submission::sbatch::getopt::{ParsedArgs, Syntax},
-    view::output,
 };
 
 pub(super) const SYNTAX: Syntax = Syntax {
@@ -81,7 +77,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let names = given.list("name");
     let partitions = given.list("partition");
     if given.flag("me") {
-        users.push(crate::local::user::name());
+        users.push(cli_base::local::user::name());
     }
     let spread = given.flag("array") | given.flag("array-unique");
     let headers = !given.flag("noheader");

@@ -1,8 +1,7 @@
 //! Maps Millgrid's states to Slurm's.
 
+use cli_base::failure::Failure;
 use proto::v1::{Cause, JobState, TaskState, WaitReason};
-
-use crate::failure::Failure;
 
 /// A state of a job or of an element of an array.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

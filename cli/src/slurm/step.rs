@@ -10,7 +10,12 @@ mod variables;
 
 use std::{env, net::IpAddr, process::Command};
 
+use cli_base::{connection::context::Context, failure::Failure, grammar::slurm, terminal::tell};
 use serde::{Deserialize, Serialize};
+use submission::sbatch::{
+    OptionError,
+    getopt::{ParsedArgs, Syntax},
+};
 
 pub use self::remote::on_first_node;
 use self::{
@@ -22,17 +27,7 @@ use super::{
     batch::{self, BatchRequest, Script, Streams},
     pattern,
 };
-use crate::{
-    commands::run,
-    connection::context::Context,
-    failure::Failure,
-    grammar::slurm,
-    submission::sbatch::{
-        OptionError,
-        getopt::{ParsedArgs, Syntax},
-    },
-    terminal::tell,
-};
+use crate::commands::run;
 
 /// The signal that steps get before the time limit, and how long before: `USR2@90`.
 pub const SIGNAL: &str = "SLURM_STEP_SIGNAL";

@@ -1,6 +1,6 @@
 """Finds the reasons why a worker would build another environment than the same tool does here.
 
-The rules are the command line's (`cli/src/submission/project/manifests.rs`). Each function yields warnings.
+The rules are the command line's (`cli/submission/src/project/manifests.rs`). Each function yields warnings.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The file comes with the folder, from its maker. A file of one's own may set a queue, or which of one's contexts is
 meant. One that names a grid, or is another user's, is followed only after `millgrid context trust`. The rules, and the
-file of those answers, are the command line's (`cli/src/connection/config/project.rs`).
+file of those answers, are the command line's (`cli/base/src/connection/config/project.rs`).
 """
 
 from __future__ import annotations

@@ -98,7 +98,7 @@ fn program(name: &str) -> PathBuf {
         .join(name);
     assert!(
         program.exists(),
-        "{} is not built; run `cargo build --bins`, or `cargo test` in the repository's root",
+        "{} is not built; run `cargo build --workspace --bins`",
         program.display()
     );
     program

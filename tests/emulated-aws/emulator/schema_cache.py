@@ -23,7 +23,7 @@ MAPS = {"resources": 2, "data_sources": 3}
 
 
 def types_in_use() -> set[str]:
-    files = [*REPOSITORY.glob("terraform/**/*.tf"), *REPOSITORY.glob("cli/src/installer/**/*.rs")]
+    files = [*REPOSITORY.glob("terraform/**/*.tf"), *REPOSITORY.glob("cli/installer/src/**/*.rs")]
     return {word for file in files for word in re.findall(r"aws_\w+", file.read_text())}
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from .help_text import Entry, Help, commands
 from .markdown import code, fenced, prose, table
-from .sources import Programs, rust_sources
+from .sources import CLI, Programs, rust_sources
 
 GLOBAL_OPTIONS = "Global options"
 
@@ -48,5 +48,5 @@ def _subcommands(parent: Help) -> str:
 def _variables() -> list[tuple[str, str]]:
     """Returns the variables that stand in for flags. The help hides them, so they come from clap's attributes."""
     attribute = re.compile(r'\benv = "(MILLGRID_(?!SUBMIT_)\w+)".*?\)\]\s*(?:pub\S* )?(\w+):', re.DOTALL)
-    found = {match for _, text in rust_sources("cli/src") for match in attribute.findall(text)}
+    found = {match for _, text in rust_sources(*CLI) for match in attribute.findall(text)}
     return sorted((name, "--" + field.replace("_", "-")) for name, field in found)

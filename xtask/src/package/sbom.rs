@@ -16,9 +16,9 @@ const CYCLONEDX_VERSION: &str = "0.5.10";
 
 /// The crates that hold the programs of a release, with their directories.
 const PACKAGES: [(&str, &str); 4] = [
-    ("millgrid", "cli"),
-    ("millgrid-coordinator", "coordinator/server"),
-    ("millgrid-worker", "worker/agent"),
+    ("millgrid", "cli/program"),
+    ("millgrid-coordinator", "coordinator/program"),
+    ("millgrid-worker", "worker/program"),
     ("millgrid-machine", "machine"),
 ];
 

@@ -201,7 +201,7 @@ mod tests {
         );
 
         let quick = options(QUICK.iter().collect());
-        assert!(quick.contains(&"--test=transcripts".to_owned()));
+        assert!(quick.contains(&"--test=rules".to_owned()));
         for heavy in ["--bins", "--bin=millgrid", "--test=grid", "--test=model"] {
             assert!(!quick.contains(&heavy.to_owned()), "{heavy}");
         }

@@ -7,14 +7,14 @@ use crate::workspace::{TargetKind, TestTarget};
 
 /// The crates whose integration tests start processes or servers.
 const WITH_PROCESSES: [&str; 8] = [
-    "cli",
     "cli/dev-s3",
-    "coordinator/server",
+    "coordinator/program",
     "lib/client",
     "machine",
+    "tests/first-jobs",
     "tests/proof",
-    "worker/agent",
     "worker/keeper",
+    "worker/program",
 ];
 
 /// The test programs that try thousands of random cases: the scheduler against its model, groups of replicas, the pools'

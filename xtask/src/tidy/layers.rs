@@ -49,7 +49,7 @@ enum ExternalCrates {
     Not(&'static [&'static str]),
 }
 
-const LAYERS: [Layer; 25] = [
+const LAYERS: &[Layer] = &[
     Layer {
         package: "proto",
         members: &[],
@@ -77,7 +77,7 @@ const LAYERS: [Layer; 25] = [
         others: ExternalCrates::Not(&["tokio", "tonic", "hyper", "aws-config"]),
     },
     Layer {
-        package: "millgrid-coordinator",
+        package: "coordinator-server",
         members: &[
             "proto",
             "scheduler",
@@ -91,6 +91,24 @@ const LAYERS: [Layer; 25] = [
         ],
         others: ExternalCrates::Not(&[]),
     },
+    // The tests of the two programs speak to them as their peers do.
+    Layer {
+        package: "millgrid-coordinator",
+        members: &[
+            "coordinator-server",
+            "coordinator-auth",
+            "coordinator-core",
+            "millgrid-http",
+            "proto",
+            "replication",
+        ],
+        others: ExternalCrates::Not(&["raft"]),
+    },
+    Layer {
+        package: "millgrid-worker",
+        members: &["worker-agent", "dev-s3", "proto"],
+        others: ExternalCrates::Not(&["raft"]),
+    },
     Layer {
         package: "worker-core",
         members: &["proto"],
@@ -103,7 +121,7 @@ const LAYERS: [Layer; 25] = [
     },
     // Staging is tested against the S3 endpoint of `dev`.
     Layer {
-        package: "millgrid-worker",
+        package: "worker-agent",
         members: &[
             "proto",
             "worker-core",
@@ -143,17 +161,63 @@ const LAYERS: [Layer; 25] = [
         others: ExternalCrates::Pure(&["serde", "serde_json"]),
     },
     Layer {
-        package: "millgrid",
+        package: "cli-base",
         members: &[
             "proto",
             "client",
-            "millgrid-http",
-            "pool-sim",
             "millgrid-aws",
             "millgrid-config",
-            "dev-s3",
-            "e2e",
+            "millgrid-http",
+            "pool-sim",
         ],
+        others: ExternalCrates::Not(&["raft"]),
+    },
+    Layer {
+        package: "submission",
+        members: &["cli-base", "proto", "client", "millgrid-http"],
+        others: ExternalCrates::Not(&["raft"]),
+    },
+    Layer {
+        package: "batch-gateway",
+        members: &["cli-base", "submission", "proto", "client", "millgrid-aws"],
+        others: ExternalCrates::Not(&["raft"]),
+    },
+    Layer {
+        package: "installer",
+        members: &[
+            "cli-base",
+            "proto",
+            "client",
+            "millgrid-aws",
+            "millgrid-http",
+            "pool-sim",
+        ],
+        others: ExternalCrates::Not(&["raft"]),
+    },
+    Layer {
+        package: "cli",
+        members: &[
+            "cli-base",
+            "submission",
+            "batch-gateway",
+            "installer",
+            "proto",
+            "client",
+            "millgrid-aws",
+            "millgrid-http",
+            "pool-sim",
+            "dev-s3",
+        ],
+        others: ExternalCrates::Not(&["raft"]),
+    },
+    Layer {
+        package: "millgrid",
+        members: &["cli"],
+        others: ExternalCrates::Not(&["raft"]),
+    },
+    Layer {
+        package: "first-jobs",
+        members: &["cli", "coordinator-server", "worker-agent", "e2e"],
         others: ExternalCrates::Not(&["raft"]),
     },
     Layer {
@@ -350,17 +414,17 @@ mod tests {
             1
         );
         assert_eq!(
-            check_one("millgrid", "scheduler", Kind::Dev, &[]),
+            check_one("cli", "scheduler", Kind::Dev, &[]),
             ["it may not import `scheduler`"]
         );
-        assert!(check_one("millgrid", "client", Kind::Normal, &[]).is_empty());
+        assert!(check_one("cli", "client", Kind::Normal, &[]).is_empty());
     }
 
     #[test]
     fn every_crate_may_probe_the_machine_but_only_in_its_tests() {
         assert!(check_one("scheduler", TEST_NEEDS, Kind::Dev, &[]).is_empty());
         assert_eq!(
-            check_one("millgrid", TEST_NEEDS, Kind::Normal, &[]),
+            check_one("cli", TEST_NEEDS, Kind::Normal, &[]),
             ["it may not import `test-needs`"]
         );
     }

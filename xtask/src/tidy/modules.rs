@@ -7,21 +7,25 @@ use super::{Source, Violation};
 
 const CORE: &str = "coordinator/core/src/";
 const CLI: &str = "cli/src/";
-const INSTALLER: &str = "cli/src/installer";
+const CLI_BASE: &str = "cli/base/src/";
+const INSTALLER: &str = "cli/installer/src/";
 /// The directories that this module checks.
-pub const DIRECTORIES: [&str; 3] = [CORE, CLI, INSTALLER];
+pub const DIRECTORIES: [&str; 4] = [CORE, CLI, CLI_BASE, INSTALLER];
 
-/// The CLI's directories, lowest layer first. Each imports only from lower layers.
-const CLI_LAYERS: [&[&str]; 9] = [
+/// The directories of a crate, lowest layer first. Each imports only from lower layers.
+type Layers = &'static [&'static [&'static str]];
+
+const CLI_BASE_LAYERS: Layers = &[
     &["grammar", "terminal"],
     &["failure"],
     &["local", "loopback", "view"],
     &["connection"],
     &["tracking"],
-    &["submission"],
-    &["batch", "dashboard", "dev", "installer"],
+];
+const CLI_LAYERS: Layers = &[
+    &["dashboard", "dev", "installer"],
     &["commands"],
-    &["slurm", "main"],
+    &["slurm"],
 ];
 
 /// The structs that may have public fields: arguments and answers, not state.
@@ -60,12 +64,9 @@ pub fn circles(sources: &[Source]) -> Vec<Violation> {
     circles_of(&modules(sources, CORE))
 }
 
-/// Like [`circles`], for `millgrid aws`. The CLI's layers keep the other directories out of its circles.
+/// Like [`circles`], for `millgrid aws`.
 pub fn installer_circles(sources: &[Source]) -> Vec<Violation> {
-    let mut broken = circles_of(&modules(sources, CLI));
-    broken.retain(|violation| violation.place.starts_with(INSTALLER));
-
-    broken
+    circles_of(&modules(sources, INSTALLER))
 }
 
 fn circles_of(modules: &BTreeMap<Name, Module>) -> Vec<Violation> {
@@ -92,14 +93,20 @@ fn circles_of(modules: &BTreeMap<Name, Module>) -> Vec<Violation> {
 
 /// The files of the CLI that belong to no layer, or import from a layer that is not below theirs. Tests may.
 pub fn cli_layers(sources: &[Source]) -> Vec<Violation> {
-    let modules = modules(sources, CLI);
+    let mut broken = layers_of(&modules(sources, CLI_BASE), CLI_BASE_LAYERS);
+    broken.extend(layers_of(&modules(sources, CLI), CLI_LAYERS));
+
+    broken
+}
+
+fn layers_of(modules: &BTreeMap<Name, Module>, layers: Layers) -> Vec<Violation> {
     // `lib.rs` has the parser and the runtime, which the commands share.
     let directory = |name: &Name| {
         name.first()
             .map_or("commands".to_owned(), ToString::to_string)
     };
     let layer = |name: &Name| {
-        CLI_LAYERS
+        layers
             .iter()
             .position(|layer| layer.contains(&directory(name).as_str()))
     };
@@ -369,20 +376,21 @@ mod tests {
     fn the_cli_imports_only_from_lower_layers() {
         let files = [
             ("lib", "use crate::commands::run;"),
-            ("commands/run", "use crate::view;"),
+            ("commands/run", "use crate::dev;"),
             ("slurm", "use crate::commands::run;"),
             ("loose", ""),
-            ("local", "use crate::view;"),
-            ("terminal", "use crate::Cli;"),
-            ("view", "use crate::commands::run::Args;"),
-            ("view/tests", "use crate::slurm;"),
+            ("dashboard", "use crate::Cli;"),
+            ("dev", "use crate::commands::run::Args;"),
+            ("dev/tests", "use crate::slurm;"),
         ];
-        check_in(
-            CLI,
-            cli_layers,
-            &files,
-            &["local", "loose", "terminal", "view"],
-        );
+        check_in(CLI, cli_layers, &files, &["dashboard", "dev", "loose"]);
+
+        let files = [
+            ("local", "use crate::view;"),
+            ("view", "use crate::terminal;"),
+            ("terminal", ""),
+        ];
+        check_in(CLI_BASE, cli_layers, &files, &["local"]);
     }
 
     #[test]

@@ -11,12 +11,9 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    batch::{Address, command_variables},
-    connection::context::Context,
-    failure::Failure,
-    terminal::signals::Signals,
-    view::output,
+use batch_gateway::{Address, command_variables};
+use cli_base::{
+    connection::context::Context, failure::Failure, terminal::signals::Signals, view::output,
 };
 
 /// Set only in the child, to the process ID of its parent.

@@ -2,10 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use client::Answer;
-use proto::v1::{ReadAuditRequest, cluster_service_client::ClusterServiceClient};
-
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     view::{
@@ -13,6 +10,8 @@ use crate::{
         output::{Format, PagedList},
     },
 };
+use client::Answer;
+use proto::v1::{ReadAuditRequest, cluster_service_client::ClusterServiceClient};
 
 /// Shows the audit log.
 pub async fn run(since: Option<Duration>, owner: String, context: &Context) -> Result<(), Failure> {

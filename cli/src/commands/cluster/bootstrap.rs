@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use cli_base::{connection::context::Context, failure::Failure};
 use futures::future::join_all;
 use proto::v1::{BootstrapRequest, GetMemberRequest, Member};
 use serde::Serialize;
-
-use crate::{connection::context::Context, failure::Failure};
 
 /// The time within which an existing cluster contacts a coordinator that it misses.
 const DISCOVERY_DELAY: Duration = Duration::from_secs(3);

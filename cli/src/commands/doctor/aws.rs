@@ -6,15 +6,15 @@ use std::{env, error::Error, fs};
 
 use aws_config::{imds, provider_config::ProviderConfig};
 use aws_sdk_sts::config::ProvideCredentials;
-use millgrid_aws::{Access, CallError, configured_endpoint, root_cause};
-use tokio::time::timeout;
-
-use super::CALL_TIMEOUT;
-use crate::{
+use cli_base::{
     connection::{context::Context, s3::Location},
     failure::Failure,
     view::finding::Finding,
 };
+use millgrid_aws::{Access, CallError, configured_endpoint, root_cause};
+use tokio::time::timeout;
+
+use super::CALL_TIMEOUT;
 
 const IMDS_VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 const STS_VARIABLE: &str = "AWS_ENDPOINT_URL_STS";

@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
-use proto::v1::{ClusterStatus, ListBackupsRequest, ListBackupsResponse};
-use tokio::time::Instant;
-use tonic::Code;
-
-use crate::{
+use cli_base::{
     grammar::duration,
     view::{
         finding::Finding,
         times::{self, moment},
     },
 };
+use proto::v1::{ClusterStatus, ListBackupsRequest, ListBackupsResponse};
+use tokio::time::Instant;
+use tonic::Code;
 
 const NAME: &str = "backups";
 /// Timeout for listing the backups. A coordinator reports an S3 outage within half of it.
@@ -82,10 +81,10 @@ fn newest(listed: &ListBackupsResponse) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use cli_base::view::finding::Judgement;
     use proto::v1::MemberStatus;
 
     use super::*;
-    use crate::view::finding::Judgement;
 
     #[test]
     fn one_coordinator_with_overdue_backups_fails_the_check() {

@@ -2,10 +2,9 @@
 
 use std::{env, path::PathBuf};
 
+use cli_base::view::finding::Finding;
 use indicatif::HumanBytes;
 use proto::v1::ClusterStatus;
-
-use crate::view::finding::Finding;
 
 /// Less free space gets a warning. A leader refuses new jobs at a quarter of this.
 const LITTLE_BYTES: u64 = 1 << 30;
@@ -60,10 +59,10 @@ fn fullest(
 
 #[cfg(test)]
 mod tests {
+    use cli_base::view::finding::Judgement;
     use proto::v1::MemberStatus;
 
     use super::*;
-    use crate::view::finding::Judgement;
 
     #[test]
     fn one_full_disk_is_spoken_of_and_an_unknown_one_is_not() {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use cli_base::{connection::context::Context, view::finding::Finding};
 use futures::future::join_all;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -10,7 +11,6 @@ use tokio::{
 };
 
 use super::{CALL_TIMEOUT, get_member, host_of};
-use crate::{connection::context::Context, view::finding::Finding};
 
 /// Connections to a load balancer. By chance they miss one of three coordinators once in 5,000 runs.
 const PROBES: usize = 24;
@@ -68,7 +68,7 @@ pub async fn idle(context: &Context) -> Option<Finding> {
         .config
         .endpoints
         .iter()
-        .filter(|endpoint| !endpoint.starts_with(crate::connection::tunnel::SCHEME));
+        .filter(|endpoint| !endpoint.starts_with(cli_base::connection::tunnel::SCHEME));
     let tries = urls.map(|endpoint| async move { Some((lasts(endpoint).await?, endpoint)) });
     let (lasted, endpoint) = join_all(tries).await.into_iter().flatten().min()?;
     let name = "keep-alive";

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use proto::v1::{Explanation, LogStream, ReadLogsRequest, TaskState};
-use tokio::time::Instant;
-
-use crate::{
+use cli_base::{
     connection::context,
     tracking::tail,
     view::call_frames::{self, FrameDecoder},
 };
+use proto::v1::{Explanation, LogStream, ReadLogsRequest, TaskState};
+use tokio::time::Instant;
 
 /// Lines of both streams together.
 const LINES: usize = 20;

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::v1::{IndexRange, ListTasksRequest, WatchJobsRequest};
-
-use crate::{
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
@@ -14,6 +12,7 @@ use crate::{
         output::PagedList,
     },
 };
+use proto::v1::{IndexRange, ListTasksRequest, WatchJobsRequest};
 
 /// Most tasks whose events are listed: all have to be in memory to be sorted.
 const MAX_TASKS: u64 = 100_000;

@@ -11,7 +11,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use cli_base::{
+    connection::context::{self, Context},
+    failure::Failure,
+    grammar::selector::Selector,
+    tracking::results,
+    view::{counted, out_of_date::OutOfDate, output},
+};
 use proto::v1::{GetMemberRequest, Job, ListResultsRequest};
+use submission::build::PreparedJob;
 
 use self::{
     directory::{Directory, Fetched},
@@ -19,15 +27,7 @@ use self::{
     record::FetchedJob,
 };
 use super::Object;
-use crate::{
-    commands::wait,
-    connection::context::{self, Context},
-    failure::Failure,
-    grammar::selector::Selector,
-    submission::build::PreparedJob,
-    tracking::results,
-    view::{counted, out_of_date::OutOfDate, output},
-};
+use crate::commands::wait;
 
 /// The first version of the rules under which all coordinators list the results of a revision.
 const REVISION_RULES: u32 = 10;

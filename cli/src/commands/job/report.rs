@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 
-use proto::v1::ListTasksRequest;
-
-use crate::{
-    commands::show,
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::JobRef,
     tracking::details,
     view::{output, report},
 };
+use proto::v1::ListTasksRequest;
+
+use crate::commands::show;
 
 /// Arguments of job report.
 #[derive(Debug, Clone, clap::Args)]

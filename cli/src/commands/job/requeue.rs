@@ -1,8 +1,7 @@
 //! `millgrid job requeue`
 
+use cli_base::{connection::context::Context, failure::Failure, tracking::targets::Targets};
 use proto::v1::{JobState, RequeueJobRequest};
-
-use crate::{connection::context::Context, failure::Failure, tracking::targets::Targets};
 
 /// Asks running tasks to stop and be queued again. It doesn't wait for them.
 pub async fn run(targets: Targets, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use proto::v1::SetJobRequest;
-
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::{duration::proto_duration, money, numbers},
-    submission::costs,
     tracking::targets::{ACTIVE_STATES, Targets},
     view::cost,
 };
+use proto::v1::SetJobRequest;
+use submission::costs;
 
 /// Arguments of set.
 #[derive(Debug, Clone, clap::Args)]

@@ -2,9 +2,8 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use cli_base::{connection::context::Context, failure::Failure, view::cost::Sum};
 use proto::v1::{self, ListJobsRequest};
-
-use crate::{connection::context::Context, failure::Failure, view::cost::Sum};
 
 /// The key by which jobs are grouped.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,10 +8,7 @@ use std::{
     time::Duration,
 };
 
-use proto::v1::{GetJobRequest, Job, ListJobsRequest};
-use tokio::time::{Instant, sleep};
-
-use crate::{
+use cli_base::{
     failure::Failure,
     terminal::{self, colour},
     tracking::live_list::{self, LiveJobList},
@@ -20,6 +17,8 @@ use crate::{
         output::{Format, Formatter, PagedList},
     },
 };
+use proto::v1::{GetJobRequest, Job, ListJobsRequest};
+use tokio::time::{Instant, sleep};
 
 /// The interval between redraws of the table.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);

@@ -2,13 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use cli_base::{failure::Failure, view::times};
 use client::Grid;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use pool_sim::{Job, Trace};
 use proto::v1::{GetJobRequest, JobState, ListJobsRequest, ListTasksRequest, Resources};
-
-use crate::{failure::Failure, view::times};
 
 /// The most jobs that are read, newest first.
 const REPLAYED_JOBS: usize = 10_000;

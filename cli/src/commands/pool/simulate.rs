@@ -4,17 +4,17 @@ mod setup;
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
-use indicatif::ProgressFinish;
-use pool_sim::{Outcome, Policy, Terms, Trace};
-
-use super::{Idle, chart, history_trace, trace_file};
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::{duration, numbers, resources},
     terminal::progress,
     view::{counted, forecast::Forecast, output::Format, worker::cpus},
 };
+use indicatif::ProgressFinish;
+use pool_sim::{Outcome, Policy, Terms, Trace};
+
+use super::{Idle, chart, history_trace, trace_file};
 
 /// Arguments of pool simulate.
 #[derive(Debug, Clone, clap::Args)]

@@ -5,11 +5,7 @@ use std::{
     path::Path,
 };
 
-use csv::StringRecord;
-use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
-use pool_sim::{COLUMNS, Job, MOST_JOBS, Malformed, Trace};
-
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::slurm,
@@ -18,6 +14,9 @@ use crate::{
         text,
     },
 };
+use csv::StringRecord;
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use pool_sim::{COLUMNS, Job, MOST_JOBS, Malformed, Trace};
 
 /// Bytes of a trace, compressed or not.
 const TRACE_BYTES: usize = 256 << 20;

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use cli_base::grammar::{Malformed, duration::proto_duration, numbers};
 use proto::v1::{Placement, QueueSettings, QuotaSettings};
-
-use crate::grammar::{Malformed, duration::proto_duration, numbers};
 
 /// Options of create and set; what isn't named stays as it is.
 #[derive(Debug, Clone, Default, clap::Args)]

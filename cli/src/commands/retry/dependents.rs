@@ -5,6 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cli_base::{
+    connection::context::{self, Context},
+    failure::Failure,
+    view::{counted, output},
+};
 use proto::{
     ErrorReason,
     v1::{IndexRange, Job, RetryJobRequest, TaskState},
@@ -13,11 +18,6 @@ use proto::{
 use super::{
     notes,
     send::{STATES_RULES, Sender},
-};
-use crate::{
-    connection::context::{self, Context},
-    failure::Failure,
-    view::{counted, output},
 };
 
 /// The tasks of dependent jobs that are retried too.

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use proto::v1::Job;
-
-use crate::{
+use cli_base::{
     connection::context::Context,
     view::{advice, counted},
 };
+use proto::v1::Job;
 
 /// The most jobs that a sentence names.
 const NAMED_JOBS: usize = 10;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use cli_base::{connection::context::Context, failure::Failure};
 use proto::v1::{
     GetHistoryRequest, IndexRange, Job, ListTasksRequest, RetryJobRequest, Task, TaskState,
 };
 
 use super::{has_outputs, notes};
-use crate::{connection::context::Context, failure::Failure};
 
 /// The first version of the rules with a retry's `states` and `wait_again_for`, and with superseded results.
 pub const STATES_RULES: u32 = 10;

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use proto::v1::{Overlap, SetScheduleRequest};
-
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::duration::{self, proto_duration},
-    submission::{job_file::Flow, send, workload::Workload},
     view::schedule::Schedule,
 };
+use proto::v1::{Overlap, SetScheduleRequest};
+use submission::{job_file::Flow, send, workload::Workload};
 
 /// Arguments of schedule set.
 #[derive(Debug, Clone, clap::Args)]

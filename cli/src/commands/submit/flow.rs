@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
-use proto::v1::Job;
-
-use super::{Args, announce, announce_and_wait, note_repeated_request, plan};
-use crate::{
-    commands::{job::fetch, schedule, wait},
+use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
-    submission::{job_file::Flow, send},
     view::{self, output::Format},
 };
+use proto::v1::Job;
+use submission::{job_file::Flow, send};
+
+use super::{Args, announce, announce_and_wait, note_repeated_request, plan};
+use crate::commands::{job::fetch, schedule, wait};
 
 /// Submits the jobs of a file or sets its schedule, and waits if asked to. Returns the exit code.
 pub async fn run(file: &Path, flow: Flow, args: &Args, context: &Context) -> Result<u8, Failure> {

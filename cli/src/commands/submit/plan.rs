@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use crate::{
+use cli_base::{
     connection::context::Context,
     failure::Failure,
-    submission::{job_file::Flow, send},
     view::{
         output::{self, Format},
         plan::Plan,
         preview,
     },
 };
+use submission::{job_file::Flow, send};
 
 /// Shows the plans of jobs in the order in which they were written.
 pub async fn show(flow: Flow, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {

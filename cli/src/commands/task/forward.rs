@@ -9,6 +9,12 @@ use std::{
 };
 
 use bytes::BytesMut;
+use cli_base::{
+    connection::context::{self, Context},
+    failure::Failure,
+    grammar::{Malformed, selector::Selector},
+    view::outcome,
+};
 use futures::{StreamExt, stream};
 use proto::{
     limits::EXEC_PIECE_BYTES,
@@ -21,13 +27,7 @@ use tokio::{
 };
 
 use super::{RemoteCommand, one_task};
-use crate::{
-    commands::wait,
-    connection::context::{self, Context},
-    failure::Failure,
-    grammar::{Malformed, selector::Selector},
-    view::outcome,
-};
+use crate::commands::wait;
 
 /// The connections that are forwarded at once; further ones wait.
 const MAX_CONNECTIONS: usize = 64;

@@ -9,14 +9,7 @@ use std::{
     str::FromStr,
 };
 
-use libc::{SIGALRM, SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGURG, SIGUSR1, SIGUSR2, SIGXCPU};
-use proto::{
-    inside::ENDPOINT_VARIABLE,
-    v1::{ExecExit, ExecSignal, ExecTaskRequest, ExecWrite, exec_task_request::Step},
-};
-
-use super::{RemoteCommand, local};
-use crate::{
+use cli_base::{
     connection::{
         context::{Context, DevGrid},
         globals::Globals,
@@ -25,6 +18,13 @@ use crate::{
     terminal::{signals::Signals, tell},
     view::output,
 };
+use libc::{SIGALRM, SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGURG, SIGUSR1, SIGUSR2, SIGXCPU};
+use proto::{
+    inside::ENDPOINT_VARIABLE,
+    v1::{ExecExit, ExecSignal, ExecTaskRequest, ExecWrite, exec_task_request::Step},
+};
+
+use super::{RemoteCommand, local};
 
 const NAME: &str = "millgrid-rsh";
 const USAGE: &str = "Usage: millgrid-rsh [-n] HOST WORDS...

@@ -1,6 +1,15 @@
 //! The model of `top` on a screen of any size. Text from the grid gets there as a [`Table`] or through [`line`], and both
 //! replace control characters.
 
+use cli_base::{
+    grammar::words::Word,
+    terminal,
+    tracking::live_list::LiveJobList,
+    view::{
+        details, job,
+        table::{GAP, Table},
+    },
+};
 use ratatui::{
     Frame,
     layout::{Constraint, Layout, Rect},
@@ -10,15 +19,6 @@ use ratatui::{
 };
 
 use super::model::{Model, OpenedJob, Tab};
-use crate::{
-    grammar::words::Word,
-    terminal,
-    tracking::live_list::LiveJobList,
-    view::{
-        details, job,
-        table::{GAP, Table},
-    },
-};
 
 /// The width from which queues, workers and pools are shown in a sidebar.
 const WIDE_LAYOUT_COLUMNS: u16 = 170;

@@ -2,6 +2,7 @@
 
 use std::{cell::RefCell, convert::Infallible, time::Duration};
 
+use cli_base::tracking::live_list::{self, LiveJobList};
 use client::{Error, Grid};
 use proto::v1::{
     GetJobRequest, JobState, ListJobsRequest, ListPoolsRequest, ListTasksRequest, ReadLogsRequest,
@@ -9,7 +10,6 @@ use proto::v1::{
 use tokio::time::sleep;
 
 use super::model::{Model, OpenedJob};
-use crate::tracking::live_list::{self, LiveJobList};
 
 /// Jobs in the list.
 pub const LISTED_JOBS: usize = 200;

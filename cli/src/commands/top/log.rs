@@ -2,9 +2,8 @@
 
 use std::collections::VecDeque;
 
+use cli_base::terminal;
 use proto::v1::LogStream;
-
-use crate::terminal;
 
 /// Lines that are kept.
 pub const LINES: usize = 2000;

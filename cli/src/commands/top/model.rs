@@ -2,16 +2,16 @@
 
 use std::cell::Cell;
 
+use cli_base::{
+    grammar::selector::Selector,
+    tracking::live_list::LiveJobList,
+    view::{self, details, table::Table, worker::cpus},
+};
 use proto::v1;
 use ratatui::crossterm::event::KeyCode;
 use tokio::time::Instant;
 
 use super::log::{self, Log};
-use crate::{
-    grammar::selector::Selector,
-    tracking::live_list::LiveJobList,
-    view::{self, details, table::Table, worker::cpus},
-};
 
 /// Columns that one key moves a log sideways.
 const SCROLL_COLUMNS: u16 = 20;

@@ -1,3 +1,7 @@
+#[path = "../../../base/src/view/examples.rs"]
+mod examples;
+
+use cli_base::tracking::live_list::LiveJobList;
 use proto::v1::{Capacity, Job, LogStream, Pool, Queue, Worker, WorkerState};
 use ratatui::{Terminal, backend::TestBackend, crossterm::event::KeyCode};
 
@@ -6,7 +10,6 @@ use super::{
     log::{self, Log},
     model::Model,
 };
-use crate::{tracking::live_list::LiveJobList, view::examples};
 
 fn piece(data: &[u8]) -> client::Piece {
     client::Piece {

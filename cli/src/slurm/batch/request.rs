@@ -1,19 +1,19 @@
 //! The options that only `sbatch` and `srun` apply: directory, files, environment and signals.
 
+use cli_base::{
+    failure::Failure,
+    grammar::{needs::DEFAULT_CPU_MILLI, pairs::Variable, slurm},
+};
 use proto::template;
+use submission::{
+    options::Options,
+    sbatch::{OptionError, Placement, Request, getopt::ParsedArgs, read, variables},
+};
 
 use super::super::{
     environment::Export,
     step,
     wrapper::{REQUEUE_CODE, STDERR, STDIN, STDOUT, ScriptSetup, WORK_DIR},
-};
-use crate::{
-    failure::Failure,
-    grammar::{needs::DEFAULT_CPU_MILLI, pairs::Variable, slurm},
-    submission::{
-        options::Options,
-        sbatch::{OptionError, Placement, Request, getopt::ParsedArgs, read, variables},
-    },
 };
 
 /// A job as it was asked for.

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
+use cli_base::{failure::Failure, local::files};
+use submission::sbatch::getopt::ParsedArgs;
+
 use super::super::wrapper;
-use crate::{failure::Failure, local::files, submission::sbatch::getopt::ParsedArgs};
 
 /// A script, and the default name of its job.
 #[derive(Debug)]

@@ -1,5 +1,11 @@
 //! `scontrol show`.
 
+use cli_base::{
+    connection::context::Context,
+    failure::Failure,
+    grammar::slurm::hosts,
+    view::{output, times::moment},
+};
 use jiff::Timestamp;
 
 use super::super::{
@@ -9,12 +15,6 @@ use super::super::{
     nodes, pattern, queue,
     state::{self, States},
     wrapper,
-};
-use crate::{
-    connection::context::Context,
-    failure::Failure,
-    grammar::slurm::hosts,
-    view::{output, times::moment},
 };
 
 /// Runs `scontrol show`.
@@ -102,9 +102,9 @@ fn job(line: &Line) -> String {
         empty if empty.is_empty() => "(null)".to_owned(),
         // Without `=` no text can pass for another key.
         text if column.is_free_text() => {
-            layout::without_delimiter(&crate::terminal::one_line(&text), "=")
+            layout::without_delimiter(&cli_base::terminal::one_line(&text), "=")
         }
-        text => crate::terminal::one_line(&text).into_owned(),
+        text => cli_base::terminal::one_line(&text).into_owned(),
     };
     let job = &*line.job;
     let spec = job.spec.as_ref();
@@ -182,7 +182,7 @@ fn files(line: &Line) -> String {
     };
     let path = |name: &str| {
         layout::without_delimiter(
-            &crate::terminal::one_line(&pattern::expand(name, letter)),
+            &cli_base::terminal::one_line(&pattern::expand(name, letter)),
             "=",
         )
     };

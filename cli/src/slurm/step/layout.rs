@@ -7,14 +7,11 @@ use std::{
     path::PathBuf,
 };
 
+use cli_base::{failure::Failure, grammar::slurm};
 use serde::{Deserialize, Serialize};
+use submission::sbatch::{OptionError, getopt::ParsedArgs, read};
 
 use super::remote;
-use crate::{
-    failure::Failure,
-    grammar::slurm,
-    submission::sbatch::{OptionError, getopt::ParsedArgs, read},
-};
 
 /// Processes of one step on one node.
 const MAX_PROCESSES: u64 = 10_000;

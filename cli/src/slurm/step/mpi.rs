@@ -11,6 +11,7 @@ use std::{
     process::{Command, Stdio},
 };
 
+use cli_base::{failure::Failure, terminal::tell};
 use proto::secrets::is_variable;
 
 use super::{
@@ -19,7 +20,6 @@ use super::{
     processes::{self, Member},
     remote::{self, RemoteStep},
 };
-use crate::{failure::Failure, terminal::tell};
 
 /// The first argument of the `srun` that `mpiexec` starts for each rank.
 pub const FLAG: &str = "--millgrid-rank";

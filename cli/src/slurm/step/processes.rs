@@ -9,17 +9,17 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use cli_base::{
+    failure::Failure,
+    grammar::slurm,
+    terminal::{signals::Signals, tell},
+};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
     JobStep, SIGNAL, settings,
     streams::{self, Broadcast},
-};
-use crate::{
-    failure::Failure,
-    grammar::slurm,
-    terminal::{signals::Signals, tell},
 };
 
 /// The time between SIGTERM and SIGKILL at a step's time limit: Slurm's default `KillWait`.

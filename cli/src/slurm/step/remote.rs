@@ -9,6 +9,7 @@ use std::{
     process::{Command, Stdio},
 };
 
+use cli_base::{failure::Failure, terminal::tell};
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,7 @@ use super::{
     processes::{self, Member},
     streams,
 };
-use crate::{failure::Failure, slurm::environment::belongs_to_node, terminal::tell};
+use crate::slurm::environment::belongs_to_node;
 
 /// The only argument of the `srun` on the other node.
 pub const FLAG: &str = "--millgrid-node";

@@ -8,14 +8,12 @@ use std::{
     time::Duration,
 };
 
+use cli_base::grammar::{Malformed, slurm};
 use serde::{Deserialize, Serialize};
+use submission::sbatch::{OptionError, getopt::ParsedArgs, read};
 
 use super::{layout::Layout, variables::DEVICES};
-use crate::{
-    grammar::{Malformed, slurm},
-    slurm::environment::Export,
-    submission::sbatch::{OptionError, getopt::ParsedArgs, read},
-};
+use crate::slurm::environment::Export;
 
 /// A step's settings. All have defaults, because the calling `srun` may be of an older release.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

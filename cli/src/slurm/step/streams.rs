@@ -11,12 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use cli_base::failure::Failure;
 
 use super::JobStep;
-use crate::{
-    failure::Failure,
-    slurm::pattern::{self, Piece},
-};
+use crate::slurm::pattern::{self, Piece};
 
 /// The size of a piece of input, and of a line of output that has no end yet.
 const PIECE_BYTES: usize = 64 << 10;

@@ -6,8 +6,9 @@ use std::{
     ffi::{OsStr, OsString},
 };
 
+use submission::sbatch::variables::per_node;
+
 use super::{JobStep, mpi};
-use crate::submission::sbatch::variables::per_node;
 
 /// The variable that lists a node's GPUs.
 pub const DEVICES: &str = "CUDA_VISIBLE_DEVICES";

@@ -1,4 +1,4 @@
-// The standard output of Python calls in words, as `cli/src/view/call_frames.rs` gives it.
+// The standard output of Python calls in words, as `cli/base/src/view/call_frames.rs` gives it.
 
 /** The characters of a line that are kept to recognize a frame. The rest of a longer frame is a pickle. */
 const MAX_HEAD_LENGTH = 65_536;

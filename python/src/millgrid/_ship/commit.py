@@ -1,6 +1,6 @@
 """The git commit that a project comes from, and whether the project differs from it.
 
-The rules are the command line's (`cli/src/submission/archive/commit.rs`).
+The rules are the command line's (`cli/submission/src/archive/commit.rs`).
 """
 
 from __future__ import annotations

@@ -7,17 +7,17 @@ use std::{
     path::Path,
 };
 
-use proto::v1::{IndexRange, Job, ListTasksRequest, Task, TaskState};
-use serde_json::json;
-
-use super::record::{FetchedFile, NewFile};
-use crate::{
-    commands::job::Object,
+use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::words::Word,
     view::{counted, details, outcome, output::ParameterTable},
 };
+use proto::v1::{IndexRange, Job, ListTasksRequest, Task, TaskState};
+use serde_json::json;
+
+use super::record::{FetchedFile, NewFile};
+use crate::commands::job::Object;
 
 /// Counting stops after this many tasks without results.
 const MAX_COUNTED_TASKS: u64 = 100_000;

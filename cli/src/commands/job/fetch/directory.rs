@@ -11,10 +11,10 @@ use std::{
     time::Duration,
 };
 
+use cli_base::{failure::Failure, local::destination, view::counted};
 use proto::v1::ListResultsRequest;
 
 use super::record::{self, FetchedAttempt, FetchedFile, FetchedJob, Record, Status};
-use crate::{failure::Failure, local::destination, view::counted};
 
 /// The most other jobs that warnings name, and the most places of one job's files.
 const NAMED: usize = 5;

@@ -2,6 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cli_base::{
+    connection::context::Context,
+    failure::Failure,
+    terminal::progress,
+    tracking::results,
+    view::{out_of_date::OutOfDate, rows, some},
+};
 use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
 use proto::v1::{
@@ -13,14 +20,7 @@ use super::{
     record::{FetchedAttempt, FetchedFile, FetchedJob, Status},
     transfer::{Transfer, Transfers},
 };
-use crate::{
-    commands::job::Object,
-    connection::context::Context,
-    failure::Failure,
-    terminal::progress,
-    tracking::results,
-    view::{out_of_date::OutOfDate, rows, some},
-};
+use crate::commands::job::Object;
 
 /// The number of concurrent downloads.
 const PARALLEL_DOWNLOADS: usize = 8;

@@ -8,19 +8,17 @@ use std::{
     path::Path,
 };
 
-use proto::v1;
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
-
-use crate::{
+use cli_base::{
     connection::s3::PartialFile,
     failure::Failure,
-    submission,
     view::{
         some, text,
         times::{Moment, moment},
     },
 };
+use proto::v1;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 /// The record's name in a fetched directory.
 pub(super) const NAME: &str = submission::FETCH_RECORD;

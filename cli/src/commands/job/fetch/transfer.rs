@@ -2,6 +2,13 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use cli_base::{
+    connection::{
+        context::Context,
+        s3::{self, Location, Store},
+    },
+    failure::Failure,
+};
 use millgrid_aws::objects::{self, EXECUTABLE};
 use millgrid_http::{StatusCode, presigned::PresignedClient};
 use proto::v1::{ListResultsRequest, ResultFile};
@@ -10,13 +17,6 @@ use tokio::sync::OnceCell;
 use super::{
     directory::Place,
     record::{FetchedFile, NewFile},
-};
-use crate::{
-    connection::{
-        context::Context,
-        s3::{self, Location, Store},
-    },
-    failure::Failure,
 };
 
 /// Further tries of one file, with a pause that doubles from [`FIRST_PAUSE`]: half a minute in all.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use cli_base::{connection::context::Context, failure::Failure, view::pool::price_of};
 use pool_sim::{DEFAULT_MAX_CPUS, DEFAULT_POOLS, PoolTerms, Terms, Trace};
 use proto::v1::{self, Capacity, GetPoolRequest, ListPoolsRequest};
 
 use super::Args;
-use crate::{connection::context::Context, failure::Failure, view::pool::price_of};
 
 /// The default memory of a machine, large enough for any task.
 const DEFAULT_MEMORY_MIB: u64 = u32::MAX as u64;

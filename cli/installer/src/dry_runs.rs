@@ -1,0 +1,166 @@
+//! Asks EC2 what the account's organization allows, with requests that create nothing.
+//!
+//! Only a denial by a service control policy counts, because that binds the grid's roles too. The caller's own permissions
+//! say nothing about them, and any other answer may come from the made-up request.
+
+use std::time::Duration;
+
+use aws_sdk_ec2::{
+    Client,
+    error::ProvideErrorMetadata,
+    operation::{
+        create_fleet::builders::CreateFleetFluentBuilder,
+        run_instances::builders::RunInstancesFluentBuilder,
+    },
+    types::{
+        BlockDeviceMapping, DefaultTargetCapacityType, EbsBlockDevice,
+        FleetLaunchTemplateConfigRequest, FleetLaunchTemplateSpecificationRequest, FleetType,
+        HttpTokensState, InstanceMarketOptionsRequest, InstanceMetadataOptionsRequest,
+        InstanceType, MarketType, TargetCapacitySpecificationRequest,
+    },
+};
+use cli_base::failure::Failure;
+use millgrid_aws::denial;
+
+use super::{account::Account, console::Console, obstacles::Obstacles, restrictions::BLOCKED};
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+const IMAGE: &str = "resolve:ssm:/aws/service/ami-amazon-linux-latest/al2023-ami-kernel-6.1-x86_64";
+/// A dry run doesn't need its launch template to exist.
+const LAUNCH_TEMPLATE: &str = "lt-0123456789abcdef0";
+
+/// An error of EC2. A dry run that would have succeeded has the code `DryRunOperation`.
+struct Ec2Error {
+    code: String,
+    /// The message, on one line.
+    message: String,
+}
+
+/// Fails if a policy denies the whole region, as it does when even the zones can't be listed.
+pub async fn check_region(account: &Account) -> Result<(), Failure> {
+    let ec2 = Client::new(&account.config);
+    let error = error_of(ec2.describe_availability_zones().send()).await;
+    if !is_denied(error.as_ref()) {
+        return Ok(());
+    }
+
+    let region = &account.region;
+    let message = format!(
+        "a service control policy of the account's organization denies the region {region}"
+    );
+    Err(Failure::denied(message).hint(
+        "pass a `--region` that your organization allows; a project of AWS's new sign-up has one of us-east-2, eu-north-1 \
+         and ap-southeast-2, which AWS Settings shows",
+    ))
+}
+
+/// Dry-runs Fleet and Spot. Fails if the account can't launch anything.
+pub async fn find_obstacles(account: &Account, console: Console) -> Result<Obstacles, Failure> {
+    let ec2 = Client::new(&account.config);
+    let spot_market = InstanceMarketOptionsRequest::builder()
+        .market_type(MarketType::Spot)
+        .build();
+
+    let (fleet, on_demand, spot) = tokio::join!(
+        error_of(dry_fleet(&ec2).send()),
+        error_of(dry_instance(&ec2).send()),
+        error_of(
+            dry_instance(&ec2)
+                .instance_market_options(spot_market)
+                .send()
+        ),
+    );
+
+    let mut errors = [&on_demand, &spot, &fleet].into_iter().flatten();
+    if let Some(blocked) = errors.find(|error| BLOCKED.is_in(&error.message)) {
+        let message = format!("AWS launches no instance: {}", blocked.message);
+        return Err(
+            Failure::denied(message).hint(format!("{}; nothing was changed", BLOCKED.advice))
+        );
+    }
+
+    // The policy may object to something else in the request, such as its type or a missing tag.
+    let denies_any_instance = is_denied(on_demand.as_ref());
+    if denies_any_instance {
+        console.warn(
+            "a service control policy denies the dry run of a t3.micro without tags; unless it allows the grid's machines, \
+             the grid will bill and run nothing",
+        );
+    }
+
+    let denies_spot = is_denied(spot.as_ref()) && !denies_any_instance;
+    Ok(Obstacles {
+        fleet: fleet.as_ref().and_then(fleet_obstacle),
+        spot: denies_spot.then(|| "a service control policy denies Spot instances".to_owned()),
+    })
+}
+
+/// An instance with the settings that policies commonly require, and that a grid's machines have.
+fn dry_instance(ec2: &Client) -> RunInstancesFluentBuilder {
+    let metadata = InstanceMetadataOptionsRequest::builder()
+        .http_tokens(HttpTokensState::Required)
+        .build();
+    let disk = BlockDeviceMapping::builder()
+        .device_name("/dev/xvda")
+        .ebs(EbsBlockDevice::builder().encrypted(true).build())
+        .build();
+
+    ec2.run_instances()
+        .dry_run(true)
+        .image_id(IMAGE)
+        .instance_type(InstanceType::T3Micro)
+        .min_count(1)
+        .max_count(1)
+        .metadata_options(metadata)
+        .block_device_mappings(disk)
+}
+
+/// A fleet of one instance.
+fn dry_fleet(ec2: &Client) -> CreateFleetFluentBuilder {
+    let template = FleetLaunchTemplateSpecificationRequest::builder()
+        .launch_template_id(LAUNCH_TEMPLATE)
+        .version("1")
+        .build();
+    let config = FleetLaunchTemplateConfigRequest::builder()
+        .launch_template_specification(template)
+        .build();
+    let capacity = TargetCapacitySpecificationRequest::builder()
+        .total_target_capacity(1)
+        .default_target_capacity_type(DefaultTargetCapacityType::OnDemand)
+        .build();
+
+    ec2.create_fleet()
+        .dry_run(true)
+        .r#type(FleetType::Instant)
+        .launch_template_configs(config)
+        .target_capacity_specification(capacity)
+}
+
+/// EC2's error for a request. `None` means that the request succeeded, or that EC2 gave no answer.
+async fn error_of<T, E: ProvideErrorMetadata>(
+    request: impl Future<Output = Result<T, E>>,
+) -> Option<Ec2Error> {
+    let answer = tokio::time::timeout(TIMEOUT, Box::pin(request))
+        .await
+        .ok()?;
+    let error = answer.err()?;
+
+    Some(Ec2Error {
+        code: error.code()?.to_owned(),
+        message: denial::readable(error.message().unwrap_or_default()),
+    })
+}
+
+fn fleet_obstacle(error: &Ec2Error) -> Option<String> {
+    if error.code == "MaxFleetCountExceeded" {
+        return Some(format!("{}: {}", error.code, error.message));
+    }
+
+    let is_about_fleet = error.message.contains("ec2:CreateFleet");
+    (is_denied(Some(error)) && is_about_fleet)
+        .then(|| "a service control policy denies ec2:CreateFleet".to_owned())
+}
+
+fn is_denied(error: Option<&Ec2Error>) -> bool {
+    error.is_some_and(|error| denial::is_by_organization(&error.message))
+}

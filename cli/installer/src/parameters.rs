@@ -1,0 +1,205 @@
+//! The coordinators' certificates and keys in Parameter Store. The keys exist nowhere else: not on this machine's disk,
+//! and not in Terraform's state.
+
+use std::collections::BTreeSet;
+
+use aws_sdk_ssm::{Client, types::ParameterType};
+use cli_base::{
+    connection::authority::Role,
+    failure::{Failure, aws::failed},
+};
+
+use super::{account::Account, certificates, settings::COORDINATORS, state::StateDirectory};
+
+/// Each coordinator's two intermediate CAs, with the prefix of their parameters' names.
+const AUTHORITIES: [(Role, &str); 2] = [(Role::Renewer, ""), (Role::Issuer, "issuer-")];
+
+/// Covers the DNS name of any accelerator.
+const ACCELERATOR_HOST: &str = "*.awsglobalaccelerator.com";
+
+/// The parameters of one grid.
+pub struct Parameters<'a> {
+    ssm: Client,
+    state: &'a StateDirectory,
+    region: &'a str,
+}
+
+impl<'a> Parameters<'a> {
+    /// Makes no call yet.
+    pub fn new(account: &'a Account, state: &'a StateDirectory) -> Self {
+        Self {
+            ssm: Client::new(&account.config),
+            state,
+            region: &account.region,
+        }
+    }
+
+    /// The names of the coordinators' parameters that exist.
+    pub async fn existing(&self) -> Result<BTreeSet<String>, Failure> {
+        let mut existing = BTreeSet::new();
+        for coordinator in COORDINATORS {
+            let found = self
+                .ssm
+                .get_parameters()
+                .set_names(Some(self.names(coordinator)))
+                .send()
+                .await;
+            let found = found.map_err(|error| failed("ssm:GetParameters", &error))?;
+            existing.extend(
+                found
+                    .parameters()
+                    .iter()
+                    .filter_map(|parameter| parameter.name().map(str::to_owned)),
+            );
+        }
+        Ok(existing)
+    }
+
+    /// Creates the certificates that are missing. Those that exist stay, since an operator may have replaced them.
+    pub async fn ensure(&self, coordinators: &[&str]) -> Result<(), Failure> {
+        let existing = self.existing().await?;
+        for coordinator in coordinators {
+            for (role, prefix) in AUTHORITIES {
+                let [key_name, cert_name] = self.pair(coordinator, prefix);
+                if existing.contains(&key_name) && existing.contains(&cert_name) {
+                    continue;
+                }
+                // The certificate is written last, so that it never stands beside another key.
+                if existing.contains(&cert_name) {
+                    self.delete(vec![cert_name.clone()]).await?;
+                }
+                let hosts = if role == Role::Renewer {
+                    self.hosts(coordinator)
+                } else {
+                    Vec::new()
+                };
+                let key = client::new_key();
+                let cert = certificates::sign(self.state, role, coordinator, &hosts, &key)?;
+                self.put(&key_name, &key).await?;
+                self.put(&cert_name, &cert).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the accelerator's name to the certificates that lack it. Their keys and other names stay.
+    pub async fn cover_accelerator(&self) -> Result<(), Failure> {
+        let existing = self.existing().await?;
+        for coordinator in COORDINATORS {
+            let [key_name, cert_name] = self.pair(coordinator, "");
+            if !existing.contains(&key_name) || !existing.contains(&cert_name) {
+                continue;
+            }
+            let mut hosts = certificates::hosts(&self.get(&cert_name).await?).ok_or_else(|| {
+                Failure::conflict(format!(
+                    "the parameter `{cert_name}` is not a certificate with host names"
+                ))
+                .hint("delete it, and run this command again to issue a new one")
+            })?;
+            if !hosts.iter().any(|host| host == ACCELERATOR_HOST) {
+                hosts.push(ACCELERATOR_HOST.to_owned());
+                let key = self.get(&key_name).await?;
+                self.put(
+                    &cert_name,
+                    &certificates::sign(self.state, Role::Renewer, coordinator, &hosts, &key)?,
+                )
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the coordinators' parameters. Others below `/NAME/` may belong to another application, and stay.
+    pub async fn delete_all(&self) -> Result<(), Failure> {
+        for coordinator in COORDINATORS {
+            self.delete(self.names(coordinator)).await?;
+        }
+        Ok(())
+    }
+
+    /// The names of all parameters below `/NAME/`, as far as they can be listed.
+    pub async fn remaining(&self) -> Vec<String> {
+        let call = self
+            .ssm
+            .get_parameters_by_path()
+            .path(format!("/{}", self.state.name))
+            .recursive(true);
+        let pages = call
+            .into_paginator()
+            .send()
+            .try_collect()
+            .await
+            .unwrap_or_default();
+        pages
+            .iter()
+            .flat_map(|page| page.parameters())
+            .filter_map(|one| one.name().map(str::to_owned))
+            .collect()
+    }
+
+    /// The wildcards cover the public load balancer and the accelerator, which may be added later, under names of AWS's choice.
+    fn hosts(&self, coordinator: &str) -> Vec<String> {
+        let grid = &self.state.name;
+        let region = self.region;
+        let domain = match region.split('-').next() {
+            Some("cn") => "amazonaws.com.cn",
+            Some("eusc") => "amazonaws.eu",
+            _ => "amazonaws.com",
+        };
+        vec![
+            format!("{coordinator}.{grid}.internal"),
+            format!("grid.{grid}.internal"),
+            format!("*.elb.{region}.{domain}"),
+            format!("*.{region}.elb.{domain}"),
+            ACCELERATOR_HOST.to_owned(),
+        ]
+    }
+
+    fn pair(&self, coordinator: &str, prefix: &str) -> [String; 2] {
+        ["key", "cert"].map(|part| format!("/{}/{coordinator}/{prefix}{part}", self.state.name))
+    }
+
+    fn names(&self, coordinator: &str) -> Vec<String> {
+        AUTHORITIES
+            .iter()
+            .flat_map(|(_, prefix)| self.pair(coordinator, prefix))
+            .collect()
+    }
+
+    async fn get(&self, name: &str) -> Result<String, Failure> {
+        let found = self
+            .ssm
+            .get_parameter()
+            .name(name)
+            .with_decryption(true)
+            .send()
+            .await;
+        let found = found.map_err(|error| failed("ssm:GetParameter", &error))?;
+        Ok(found
+            .parameter
+            .and_then(|parameter| parameter.value)
+            .unwrap_or_default())
+    }
+
+    async fn put(&self, name: &str, value: &str) -> Result<(), Failure> {
+        let call = self
+            .ssm
+            .put_parameter()
+            .name(name)
+            .value(value)
+            .r#type(ParameterType::SecureString)
+            .overwrite(true);
+        call.send()
+            .await
+            .map(drop)
+            .map_err(|error| failed("ssm:PutParameter", &error))
+    }
+
+    async fn delete(&self, names: Vec<String>) -> Result<(), Failure> {
+        let call = self.ssm.delete_parameters().set_names(Some(names));
+        call.send()
+            .await
+            .map(drop)
+            .map_err(|error| failed("ssm:DeleteParameters", &error))
+    }
+}

@@ -1,5 +1,0 @@
-//! `millgrid`. The code is in the library.
-
-fn main() -> std::process::ExitCode {
-    millgrid::main()
-}

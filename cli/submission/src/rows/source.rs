@@ -1,0 +1,160 @@
+//! The sources of rows, and the options that select them.
+
+use std::path::PathBuf;
+
+use cli_base::{failure::Failure, grammar::sweep::Axis, local::sheet::FormatOptions};
+
+use crate::options::ArrayOptions;
+
+impl ArrayOptions {
+    /// Whether the options ask for an array of tasks.
+    pub fn is_array(&self) -> bool {
+        self.array.is_some()
+            || self.files().next().is_some()
+            || !self.sweep.is_empty()
+            || self.rows_of.is_some()
+    }
+
+    /// Whether the rows come from stdin.
+    pub fn reads_stdin(&self) -> bool {
+        self.files().any(|file| file.as_os_str() == "-")
+    }
+
+    fn files(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.each_line, &self.each_csv, &self.each_jsonl]
+            .into_iter()
+            .flatten()
+    }
+}
+
+/// A table of rows.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Source {
+    /// `--each-line`.
+    Lines(PathBuf),
+    /// `--each-csv`.
+    Csv(PathBuf, FormatOptions),
+    /// `--each-jsonl`.
+    Jsonl(PathBuf),
+    /// The rows of an earlier job, which the grid already has.
+    Former(u64),
+}
+
+impl Source {
+    /// The option's name without its dashes.
+    pub fn option(&self) -> &'static str {
+        match self {
+            Self::Lines(_) => "each-line",
+            Self::Csv(..) => "each-csv",
+            Self::Jsonl(_) => "each-jsonl",
+            Self::Former(_) => "array",
+        }
+    }
+}
+
+/// The values of `--sweep`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Sweep {
+    /// The parameters; the first varies slowest.
+    pub axes: Vec<Axis>,
+    /// Pairs instead of combinations.
+    pub zip: bool,
+}
+
+/// The sources of a job's rows. With both, each row of the table is combined with each of the sweep.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Sources {
+    /// The table, if there is one.
+    pub table: Option<Source>,
+    /// The sweep, if there is one.
+    pub sweep: Option<Sweep>,
+}
+
+impl Sources {
+    /// The sources that the options name.
+    pub fn of(given: ArrayOptions) -> Result<Self, Failure> {
+        let ArrayOptions {
+            array,
+            each_line,
+            each_csv,
+            delimiter,
+            header_row,
+            each_jsonl,
+            sweep,
+            zip,
+            rows_of,
+            ..
+        } = given;
+        let form = FormatOptions {
+            delimiter,
+            header_row,
+        };
+        if form != FormatOptions::default() && each_csv.is_none() {
+            let option = if delimiter.is_some() {
+                "delimiter"
+            } else {
+                "header-row"
+            };
+            return Err(
+                Failure::usage(option, "it describes a table, and there is none")
+                    .hint("name one with `--each-csv`"),
+            );
+        }
+        if zip && sweep.len() < 2 {
+            return Err(
+                Failure::usage("zip", "it pairs the values of several `--sweep`")
+                    .hint("give at least two, e.g. `--sweep a=1,2 --sweep b=3,4 --zip`"),
+            );
+        }
+
+        let tables = [
+            each_line.map(Source::Lines),
+            each_csv.map(|file| Source::Csv(file, form)),
+            each_jsonl.map(Source::Jsonl),
+            rows_of.map(Source::Former),
+        ];
+        let mut tables: Vec<Source> = tables.into_iter().flatten().collect();
+
+        let mut exclusive: Vec<&str> = tables.iter().map(Source::option).collect();
+        if array.is_some() {
+            exclusive.insert(0, "array");
+            exclusive.extend((!sweep.is_empty()).then_some("sweep"));
+        }
+        if let [one, other, ..] = exclusive.as_slice() {
+            return Err(Failure::usage(
+                one,
+                format!("`--{one}` and `--{other}` can't be used together"),
+            )
+            .hint("use only one of them"));
+        }
+
+        Ok(Self {
+            table: tables.pop(),
+            sweep: (!sweep.is_empty()).then_some(Sweep { axes: sweep, zip }),
+        })
+    }
+
+    /// Whether the job has no rows.
+    pub fn is_empty(&self) -> bool {
+        self.table.is_none() && self.sweep.is_none()
+    }
+
+    /// The job whose rows are the table.
+    pub fn former_job(&self) -> Option<u64> {
+        match self.table {
+            Some(Source::Former(job_id)) => Some(job_id),
+            _ => None,
+        }
+    }
+
+    /// The names of the sweep.
+    pub fn swept_names(&self) -> impl Iterator<Item = &str> {
+        let axes = self.sweep.iter().flat_map(|sweep| &sweep.axes);
+        axes.map(|axis| axis.name.as_str())
+    }
+
+    /// The name of the option that a failure is about.
+    pub fn option(&self) -> &'static str {
+        self.table.as_ref().map_or("sweep", Source::option)
+    }
+}

@@ -1,9 +1,0 @@
-//! `millgrid-coordinator`. The code is in the library, which the tests use too.
-
-/// With glibc's allocator, a submit costs a fifth more CPU time, and one in a stream over half more.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-fn main() {
-    coordinator::main();
-}
