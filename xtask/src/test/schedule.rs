@@ -88,9 +88,16 @@ pub fn run(
                 let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
                 run_lane(Lane::Background, Some(&build))
             };
-            let (foreground, background) =
-                both(|| run_lane(Lane::Foreground, Some(&build)), background);
-            results.extend([foreground, background, run_lane(Lane::Alone, Some(&build))].concat());
+            let foregrounds = || {
+                both(
+                    || run_lane(Lane::Foreground, Some(&build)),
+                    || run_lane(Lane::SecondForeground, Some(&build)),
+                )
+            };
+
+            let ((first, second), background) = both(foregrounds, background);
+            results.extend([first, second, background].concat());
+            results.extend(run_lane(Lane::Alone, Some(&build)));
         }
     }
     interrupt.check()?;

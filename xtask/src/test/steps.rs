@@ -61,7 +61,9 @@ pub enum Lane {
     Sources,
     /// Has timeouts, and waits much of the time. Runs after the build.
     Foreground,
-    /// Only computes. Runs beside the foreground at the lowest priority.
+    /// Like `Foreground`, and beside it. The two take about equally long.
+    SecondForeground,
+    /// Only computes. Runs beside both foregrounds at the lowest priority.
     Background,
     /// Measures times, and runs last, while nothing else does.
     Alone,
@@ -87,7 +89,6 @@ pub const STEPS: &[TestStep] = &[
     checks("ui-sources", Lane::Sources, ui::check_sources),
     CLIPPY.with_programs(Programs::All).with_tests(|_| true),
     UNITS,
-    checks("compat", Lane::Foreground, compat::run).with_programs(RELEASE),
     tests("integration", Lane::Foreground, units::integration)
         .with_programs(GRID)
         .with_tests(units::starts_processes)
@@ -104,19 +105,24 @@ pub const STEPS: &[TestStep] = &[
             ("tmux", "tmux"),
             ("curl", "curl"),
         ]),
-    tests("ui", Lane::Foreground, ui::run)
-        .with_programs(GRID)
-        .needs(ui::PACKAGES),
-    tests("python", Lane::Foreground, python::run)
+    tests("python", Lane::SecondForeground, python::run)
         .with_programs(GRID)
         .needs(&[("git", "git")]),
-    tests("batch", Lane::Foreground, batch::run).with_programs(GRID),
-    tests("infrastructure", Lane::Foreground, infrastructure::run)
-        .with_programs(RELEASE)
-        .needs(infrastructure::PACKAGES),
-    tests("kubernetes", Lane::Foreground, kubernetes::run)
+    tests("batch", Lane::SecondForeground, batch::run).with_programs(GRID),
+    tests(
+        "infrastructure",
+        Lane::SecondForeground,
+        infrastructure::run,
+    )
+    .with_programs(RELEASE)
+    .needs(infrastructure::PACKAGES),
+    tests("kubernetes", Lane::SecondForeground, kubernetes::run)
         .with_programs(RELEASE)
         .needs(&[IP]),
+    tests("ui", Lane::SecondForeground, ui::run)
+        .with_programs(GRID)
+        .needs(ui::PACKAGES),
+    checks("compat", Lane::SecondForeground, compat::run).with_programs(RELEASE),
     tests("docs", Lane::Background, docs::run)
         .with_programs(GRID)
         .needs(&[("node", "nodejs")]),
