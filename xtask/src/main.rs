@@ -111,12 +111,9 @@ impl Command {
     fn profile(&self) -> Profile {
         match self {
             Self::Demo(_) | Self::Fuzz(_) => Profile::Dev,
-            Self::Install(_) => Profile::Release,
-            Self::Package(_)
-            | Self::Wheel(_)
-            | Self::Image(_)
-            | Self::Bench(_)
-            | Self::Prove(_) => Profile::Dist,
+            Self::Install(_) | Self::Bench(_) | Self::Prove(_) => Profile::Release,
+            Self::Test(options) if options.release => Profile::Release,
+            Self::Package(_) | Self::Wheel(_) | Self::Image(_) => Profile::Dist,
             _ => Profile::Ci,
         }
     }
@@ -215,12 +212,18 @@ mod tests {
 
     #[test]
     fn programs_that_ship_or_are_measured_are_optimised_and_the_others_have_checks() {
-        let profile = |command: &str| Options::parse_from(["xtask", command]).command.profile();
+        let profile = |command: &str| {
+            let words = ["xtask"].into_iter().chain(command.split(' '));
+            Options::parse_from(words).command.profile()
+        };
         assert_eq!(
-            ["package", "wheel", "image", "bench", "prove"].map(profile),
-            [Profile::Dist; 5]
+            ["package", "wheel", "image"].map(profile),
+            [Profile::Dist; 3]
         );
-        assert_eq!(profile("install"), Profile::Release);
+        assert_eq!(
+            ["install", "bench", "prove", "test --release"].map(profile),
+            [Profile::Release; 4]
+        );
         assert_eq!(
             ["test", "soak", "day", "simulate"].map(profile),
             [Profile::Ci; 4]

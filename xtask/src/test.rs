@@ -45,6 +45,9 @@ pub struct Options {
     /// Run this step alone; may be given several times
     #[arg(long, value_name = "STEP")]
     only: Vec<String>,
+    /// Test the programs that `install` builds, with the steps that `--only` names
+    #[arg(long, requires = "only")]
+    pub release: bool,
     /// Run only the tests with this in their name, and no lints
     filter: Option<String>,
 }

@@ -88,7 +88,7 @@ pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
             broken: modules::cli_layers(&sources),
         },
         Finding {
-            rule: "a release has no unoptimised crate",
+            rule: "packages optimise every crate, and `release` every hot one",
             broken: profiles::unoptimised(&sources)?,
         },
         Finding {

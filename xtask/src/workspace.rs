@@ -50,9 +50,9 @@ pub enum Profile {
     Dev,
     /// Like `Dev`, and optimised where the long tests need the speed.
     Ci,
-    /// Fully optimised, for programs that are installed from source.
+    /// Optimised where the code is hot, for programs that are installed from source or measured.
     Release,
-    /// Like `Release`, with LTO, for programs that are published or measured.
+    /// Fully optimised, with LTO, for programs that are published.
     Dist,
 }
 

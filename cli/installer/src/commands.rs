@@ -22,6 +22,7 @@ use cli_base::{
     terminal::signals::Signals,
     view::output::{self, Formatter},
 };
+use futures::future::LocalBoxFuture;
 use rustix::fs::Mode;
 
 use self::invocation::Invocation;
@@ -89,7 +90,12 @@ pub enum Verb {
 }
 
 /// Runs a verb. The grid's name says which grid is meant; only `check` reads the user's contexts, for a grid made elsewhere.
-pub async fn run(verb: Verb, globals: &Globals) -> Result<u8, Failure> {
+pub fn run(verb: Verb, globals: &Globals) -> LocalBoxFuture<'_, Result<u8, Failure>> {
+    // A future is compiled in the crate that polls it. The box keeps that here, where `release` doesn't optimise.
+    Box::pin(dispatch(verb, globals))
+}
+
+async fn dispatch(verb: Verb, globals: &Globals) -> Result<u8, Failure> {
     // Terraform inherits this, so that its state and plans are private too.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let invocation = |name: &str, yes: bool| {

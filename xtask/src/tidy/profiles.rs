@@ -1,4 +1,4 @@
-//! The profiles that ship optimise every crate alike, and have no debug assertions.
+//! Packages optimise every crate, and an installation from source every crate that is hot. Neither has debug assertions.
 
 use anyhow::Context;
 use toml::{Table, Value};
@@ -11,7 +11,17 @@ const FILES: [&str; 2] = ["Cargo.toml", ".cargo/config.toml"];
 /// The profiles whose programs users get.
 const SHIPPED: [&str; 2] = ["release", "dist"];
 
-/// The settings through which `cargo xtask package` could ship an unoptimised crate.
+/// The crates beside the AWS SDKs that `release` may leave unoptimised. No task, request or transfer waits for their code.
+const COLD: [&str; 6] = [
+    "aws-config",
+    "installer",
+    "k8s-openapi",
+    "kube-client",
+    "kube-core",
+    "millgrid-machine",
+];
+
+/// The settings through which users could get a crate unoptimised although they shouldn't.
 pub fn unoptimised(sources: &[Source]) -> anyhow::Result<Vec<Violation>> {
     let mut broken = Vec::new();
     for source in sources
@@ -48,9 +58,6 @@ fn problems(file: &Table) -> Vec<String> {
                 "the profile `{name}` has debug assertions, which enable the tests' planted panics"
             ));
         }
-        if setting("package").is_some() {
-            problems.push(format!("the profile `{name}` has per-package overrides"));
-        }
         if setting("inherits").is_some_and(|parent| parent.as_str() != Some("release")) {
             problems.push(format!(
                 "the profile `{name}` doesn't inherit from `release`"
@@ -58,7 +65,58 @@ fn problems(file: &Table) -> Vec<String> {
         }
     }
 
+    problems.extend(override_problems(file));
     problems
+}
+
+/// `release` may lower the level of cold crates, and `dist`, which inherits that, must raise each again.
+fn override_problems(file: &Table) -> Vec<String> {
+    let release = overrides(file, "release");
+    let dist = overrides(file, "dist");
+    let mut problems = Vec::new();
+
+    for (package, settings) in &release {
+        if !is_cold(package) || sole_level(settings).is_none() {
+            problems.push(format!(
+                "the profile `release` overrides `{package}`; it may only set the `opt-level` of cold crates"
+            ));
+        } else if !dist.contains_key(package) {
+            problems.push(format!(
+                "the profile `dist` inherits the `opt-level` of `{package}`; set it to 3 there"
+            ));
+        }
+    }
+
+    for (package, settings) in &dist {
+        if sole_level(settings) != Some(&Value::Integer(3)) {
+            problems.push(format!(
+                "the profile `dist` overrides `{package}` with more than `opt-level = 3`"
+            ));
+        }
+    }
+    problems
+}
+
+/// A profile's settings for single packages.
+fn overrides(file: &Table, profile: &str) -> Table {
+    let packages = || {
+        file.get("profile")?
+            .get(profile)?
+            .get("package")?
+            .as_table()
+    };
+    packages().cloned().unwrap_or_default()
+}
+
+fn is_cold(package: &str) -> bool {
+    let is_sdk = package.starts_with("aws-sdk-");
+    COLD.contains(&package) || (is_sdk && package != "aws-sdk-s3")
+}
+
+/// The `opt-level` of an override that sets nothing else.
+fn sole_level(settings: &Value) -> Option<&Value> {
+    let settings = settings.as_table()?;
+    settings.get("opt-level").filter(|_| settings.len() == 1)
 }
 
 fn has_rustflags(table: &Table) -> bool {
@@ -98,6 +156,26 @@ mod tests {
             (
                 "Cargo.toml",
                 "[profile.release.package.cli]\nopt-level = 1",
+                1,
+            ),
+            (
+                "Cargo.toml",
+                "profile.release.package.aws-sdk-ec2.opt-level = 0",
+                1,
+            ),
+            (
+                "Cargo.toml",
+                "[profile]\nrelease.package.aws-sdk-ec2.opt-level = 0\ndist.package.aws-sdk-ec2.opt-level = 3",
+                0,
+            ),
+            (
+                "Cargo.toml",
+                "[profile]\nrelease.package.aws-sdk-s3.opt-level = 0\ndist.package.aws-sdk-s3.opt-level = 3",
+                1,
+            ),
+            (
+                "Cargo.toml",
+                "[profile]\nrelease.package.installer.debug-assertions = true\ndist.package.installer.opt-level = 3",
                 1,
             ),
             (".cargo/config.toml", "profile.release.opt-level = 0", 1),
