@@ -11,7 +11,6 @@ mod commands;
 mod dashboard;
 // With the feature, `installer` is a crate.
 #[cfg(not(feature = "aws"))]
-#[path = "installer/absent.rs"]
 mod installer;
 // All code that needs Linux is behind this module.
 #[cfg_attr(not(target_os = "linux"), path = "dev/unsupported.rs")]

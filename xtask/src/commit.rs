@@ -98,8 +98,6 @@ impl Commit {
                 remove_optimization(&source)?;
             }
             let mut cargo = workspace.cargo_build(interrupt)?;
-            // Up to 0.3.0 there is no `dist` profile, and `release` has its settings.
-            cargo.args(["--config", "profile.dist.inherits='release'"]);
             cargo
                 .current_dir(&source)
                 .env_remove("RUSTC_WORKSPACE_WRAPPER")

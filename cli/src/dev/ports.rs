@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn all_ports_shift_together_past_a_busy_one() {
         // Another program may take the port between the two calls; then the next ones are as good.
-        let found = (23_000..24_000)
+        let found = (18_000..19_000)
             .step_by(PORT_STRIDE.into())
             .find_map(|base| {
                 let first = Ports::find(base).unwrap();

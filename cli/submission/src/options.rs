@@ -3,6 +3,11 @@
 //! Each entry declares a flag, its environment variable and its `#MILLGRID` line (`arg`), a key of job files with its
 //! export and its JSON Schema (`serde`, `schemars`), and after `=>` the field of the `JobSpec` that it sets.
 
+#![allow(
+    rustdoc::broken_intra_doc_links,
+    reason = "the comments are help texts, with syntax such as `[:STEP]`"
+)]
+
 pub mod form;
 mod merge;
 pub mod scalars;

@@ -1,6 +1,6 @@
 //! A few real jobs on a real grid of three coordinators, for plain `cargo test`. `tests/e2e` has all other such tests.
 //!
-//! They run this package's copies of the programs, which need no AWS SDK but those of a local grid.
+//! They run this package's copies of the programs, so that plain `cargo test` needs no AWS SDK but those of a local grid.
 #![cfg(target_os = "linux")]
 
 use std::{fs, io, path::Path, sync::Once, time::Duration};

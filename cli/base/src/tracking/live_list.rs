@@ -116,7 +116,7 @@ pub fn matches(filter: &ListJobsRequest, job: &Job) -> bool {
     concerns(filter, job) && (filter.all || !filter.states.is_empty() || !outcome::job_ended(job))
 }
 
-/// Whether a change of this job is shown. Unlike [`matches`], this includes a job that ended too soon to be seen running.
+/// Whether a change of this job is shown. Unlike [`matches()`], this includes a job that ended too soon to be seen running.
 pub fn concerns(filter: &ListJobsRequest, job: &Job) -> bool {
     (filter.states.is_empty() || filter.states.contains(&job.state))
         && (filter.queue.is_empty() || filter.queue == job.queue)

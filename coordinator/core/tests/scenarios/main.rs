@@ -23,6 +23,8 @@ mod old_workers;
 mod one_caller;
 mod out_of_date;
 mod outboxes;
+// Only programs with debug assertions have the planted panics.
+#[cfg(debug_assertions)]
 mod panics;
 mod pool_choice;
 mod pool_launches;

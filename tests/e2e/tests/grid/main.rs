@@ -55,6 +55,8 @@ mod needs;
 mod nodes;
 mod operations;
 mod outages;
+// Only programs with debug assertions have the planted panics.
+#[cfg(debug_assertions)]
 mod panics;
 mod parking;
 mod partitions;

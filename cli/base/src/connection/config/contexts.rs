@@ -62,7 +62,7 @@ pub fn names(path: &Path) -> Result<Vec<String>, Failure> {
 /// Writes a new context with these keys.
 ///
 /// # Errors
-/// As [`write`].
+/// As [`write()`].
 pub fn add(path: &Path, name: &str, keys: Table) -> Result<(), Failure> {
     change(path, |document| {
         document
@@ -77,7 +77,7 @@ pub fn add(path: &Path, name: &str, keys: Table) -> Result<(), Failure> {
 /// Has a context used from now on.
 ///
 /// # Errors
-/// As [`write`].
+/// As [`write()`].
 pub fn set_current(path: &Path, name: &str) -> Result<(), Failure> {
     change(path, |document| {
         put(document.as_table_mut(), "current", value(name));
@@ -97,7 +97,7 @@ fn put(table: &mut dyn TableLike, key: &str, mut item: Item) {
 /// Removes a context, and `current` if that names it.
 ///
 /// # Errors
-/// As [`write`].
+/// As [`write()`].
 pub fn remove(path: &Path, name: &str) -> Result<(), Failure> {
     if !path.exists() {
         return Ok(());
