@@ -23,7 +23,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The bootstrap waits for the disk and S3, and isn't repeated.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The first rules version that accepts every field of a job. A new grid rises to it one version at a time.
+/// The first rules version that accepts every field of a job.
 const REQUIRED_RULES: u32 = proto::skew::NEWEST_FIELD_RULES;
 
 /// Connections to all coordinators, made as they begin to answer.
@@ -136,8 +136,8 @@ impl Members {
         self.first(query).await
     }
 
-    /// Whether the grid follows the rules by which all commands work; it does a moment after its first leader heard from
-    /// all coordinators.
+    /// Whether the grid follows the rules by which all commands work. With the data of an older release, the leader
+    /// serves calls under the old rules until it has heard from all coordinators.
     pub async fn is_complete(&mut self) -> Option<()> {
         let query = |channel: Channel| async move {
             let answer = JobServiceClient::new(channel)

@@ -2,11 +2,12 @@
 
 pub(crate) mod context;
 mod dispatch;
+mod held_calls;
 mod outcomes;
 mod routes;
 mod write_gate;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proto::{
@@ -14,7 +15,7 @@ use proto::{
     internal::{
         Caller, Entry, MemberReport, Refusal, Tick, call_request::Request, command::Command,
     },
-    v1::{StreamJobsRequest, WorkerMessage, worker_message::Message},
+    v1::{WorkerMessage, worker_message::Message},
 };
 use scheduler::{Applied, Event, Outcome, Rejection, State};
 
@@ -23,6 +24,7 @@ pub use self::routes::{allows, answered_anywhere, roles_of};
 pub(crate) use self::routes::{audience_of, permission_for};
 use self::{
     context::{Context, Leadership},
+    held_calls::{HeldCalls, IncomingRequest},
     routes::Parts,
     write_gate::WriteGate,
 };
@@ -67,8 +69,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Core {
     context: Context,
-    /// Calls that wait for a newly elected leader to apply the first entry of its term.
-    parked: VecDeque<ParkedRequest>,
+    held_calls: HeldCalls,
     write_gate: WriteGate,
     sessions: Sessions,
     watches: Watches,
@@ -98,25 +99,12 @@ pub struct Core {
     stored_snapshots: u64,
 }
 
-/// A new call, or a further message on an open stream.
-#[derive(Debug)]
-enum IncomingRequest {
-    Call(Caller, Request),
-    Worker(WorkerMessage),
-    Stream(StreamJobsRequest),
-}
-
-#[derive(Debug)]
-struct ParkedRequest {
-    call: CallId,
-    request: IncomingRequest,
-}
-
 /// A method of [`Planning`] that proposes grants for the sessions that were heard.
 type PlanningStep = fn(&mut Planning, &mut Context, &BTreeSet<u64>, &Caches);
 
 /// The leader's steps at the end of a batch, in order. Calls that a step ends are removed before the next step.
 const LEADERS_TURNS: &[fn(&mut Core)] = &[
+    Core::release_held_calls,
     Core::answer_ready,
     |core| core.sessions.tick(&mut core.context),
     |core| {
@@ -158,7 +146,7 @@ impl Core {
         let mut core = Self {
             schedules: Schedules::new(&state),
             context: Context::new(settings, index, state),
-            parked: VecDeque::new(),
+            held_calls: HeldCalls::default(),
             write_gate: WriteGate::default(),
             sessions: Sessions::default(),
             watches: Watches::beginning(index),
@@ -266,7 +254,7 @@ impl Core {
                 self.watches.taken(call, count, self.context.now_ms());
                 self.logs.taken(call, count, self.context.now_ms());
             }
-            Input::Hangup { call } => self.hang_up(call),
+            Input::Hangup { call } => self.context.hang_up(call),
             Input::SnapshotEnded { stored, .. } => {
                 self.snapshots.ended();
                 self.stored_snapshots += u64::from(stored);
@@ -674,8 +662,13 @@ impl Core {
         self.consistency.start_leading();
         self.history.start_leading();
 
-        for parked in std::mem::take(&mut self.parked) {
-            self.handle_request(parked.call, parked.request);
+        self.release_held_calls();
+    }
+
+    /// Handles the requests that have waited, unless the rules are still rising.
+    fn release_held_calls(&mut self) {
+        for held in self.held_calls.release(&self.context, &self.history) {
+            self.handle_request(held.call, held.request);
             self.forget_ended();
         }
     }
@@ -686,9 +679,7 @@ impl Core {
             self.abandon(waiter, refusal::leader_changed());
         }
         self.context.abandon_reads();
-        for parked in std::mem::take(&mut self.parked) {
-            self.context.finish(parked.call, Err(refusal::not_leader()));
-        }
+        self.held_calls.resign(&mut self.context);
         for call in self.context.calls().all() {
             self.context.finish(call, Err(refusal::leader_changed()));
         }
@@ -716,11 +707,20 @@ impl Core {
         self.arrived(call, IncomingRequest::Call(caller, request));
     }
 
-    /// Handles a request now, or parks it until this coordinator has started to lead.
+    /// Handles a request now, or holds it until this coordinator has started to lead and the rules have risen.
     fn arrived(&mut self, call: CallId, incoming: IncomingRequest) {
         match self.context.leadership() {
-            Leadership::Leading { .. } => self.handle_request(call, incoming),
-            Leadership::Elected { .. } => self.park(call, incoming),
+            Leadership::Leading { .. } => {
+                if self
+                    .held_calls
+                    .must_wait(&self.context, &self.history, call, &incoming)
+                {
+                    self.held_calls.hold(&mut self.context, call, incoming);
+                } else {
+                    self.handle_request(call, incoming);
+                }
+            }
+            Leadership::Elected { .. } => self.held_calls.hold(&mut self.context, call, incoming),
             Leadership::Following => {
                 // Messages of streams are ignored: the streams ended with this coordinator's leadership.
                 if let IncomingRequest::Call(caller, request) = incoming {
@@ -785,16 +785,6 @@ impl Core {
             pools,
             progress,
             schedules,
-        }
-    }
-
-    /// Keeps a request until this coordinator starts to lead. If too many wait, the request's whole call is refused.
-    fn park(&mut self, call: CallId, request: IncomingRequest) {
-        if self.parked.len() < limits::MAX_PARKED_CALLS {
-            self.parked.push_back(ParkedRequest { call, request });
-        } else {
-            self.parked.retain(|parked| parked.call != call);
-            self.context.finish(call, Err(refusal::overloaded("calls")));
         }
     }
 
@@ -929,14 +919,10 @@ impl Core {
         self.history.keep_segments(&mut self.context);
     }
 
-    fn hang_up(&mut self, call: CallId) {
-        self.context.hang_up(call);
-        self.parked.retain(|parked| parked.call != call);
-    }
-
     /// Tells all parts which calls have ended since the last time.
     fn forget_ended(&mut self) {
         while let Some(call) = self.context.next_ended() {
+            self.held_calls.remove(call);
             self.write_gate.remove(call);
             self.sessions.detach(call);
             self.watches.remove(call);

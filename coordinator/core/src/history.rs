@@ -65,6 +65,17 @@ struct Peer {
     memory_bytes: u64,
 }
 
+/// Whether the rules will rise, judging by the members' reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RulesOutlook {
+    /// Every member follows the next version.
+    Rising,
+    /// The members that have reported follow the next version, but some haven't reported.
+    Unknown,
+    /// Some member doesn't follow the next version, or there is none.
+    Settled,
+}
+
 #[derive(Debug)]
 struct Read {
     call: CallId,
@@ -293,6 +304,24 @@ impl History {
             .iter()
             .filter(move |member| **member != mine)
             .map(|member| self.others.get(member))
+    }
+
+    pub(crate) fn rules_outlook(&self, context: &Context) -> RulesOutlook {
+        let settings = context.settings();
+        let next_version = context.state().rules_version() + 1;
+        if settings.newest_rules < next_version {
+            return RulesOutlook::Settled;
+        }
+        if self.all_follow(context, next_version) {
+            return RulesOutlook::Rising;
+        }
+
+        let mut reports = self.others(context, &settings.members).flatten();
+        if reports.any(|peer| peer.newest_rules < next_version) {
+            RulesOutlook::Settled
+        } else {
+            RulesOutlook::Unknown
+        }
     }
 
     /// Whether every member is known to follow this version of the rules.

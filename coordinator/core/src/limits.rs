@@ -88,8 +88,13 @@ pub const MAX_WATCH_ANSWERS_BYTES: usize = 2 << 20;
 /// Calls that are open at one time, relayed ones included.
 pub const MAX_OPEN_CALLS: usize = 100_000;
 
-/// Calls, and first messages of workers, that wait for a new leader to apply the first entry of its term.
-pub const MAX_PARKED_CALLS: usize = 40_000;
+/// Calls and messages that wait for a new leader to apply the first entry of its term, or for the rules to rise.
+pub const MAX_HELD_REQUESTS: usize = 40_000;
+/// Bytes of these calls and messages.
+pub const MAX_HELD_BYTES: usize = 64 << 20;
+
+/// Milliseconds that calls wait for the next rules version, and for the first reports of a new grid's members.
+pub const RULES_WAIT_MS: u64 = 5_000;
 
 /// Changed jobs and runs of tasks that are kept for watches which come back with a token.
 pub const MAX_RECENT_CHANGES: usize = 200_000;

@@ -29,9 +29,6 @@ use crate::{
     wait::{eventually, until},
 };
 
-/// The rules version that a new grid rises to.
-pub const NEWEST_RULES: u64 = 10;
-
 /// The first worker of every cluster.
 const WORKER: &str = "worker-1";
 
@@ -180,7 +177,7 @@ impl Cluster {
         true
     }
 
-    /// Starts the coordinators, tells them who they are, and waits for a leader and for the newest rules.
+    /// Starts the coordinators, tells them who they are, and waits for a leader.
     #[track_caller]
     pub fn start(&mut self) {
         COORDINATORS.iter().for_each(|name| self.start_one(name));
@@ -189,17 +186,6 @@ impl Cluster {
             self.millgrid(["cluster", "bootstrap"]).code == 0
         });
         self.leader();
-
-        if !self.has_pinned_rules() {
-            until("the grid follows the newest rules", ELECTED, || {
-                self.json(&["cluster", "history"])["rules_version"] == NEWEST_RULES
-            });
-        }
-    }
-
-    fn has_pinned_rules(&self) -> bool {
-        let mut variables = self.environments.values().flatten();
-        variables.any(|(name, _)| name == "MILLGRID_COORDINATOR_NEWEST_RULES")
     }
 
     /// Like `start`, and also starts a worker of two cpus and waits until it has joined.

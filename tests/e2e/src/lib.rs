@@ -25,7 +25,7 @@ mod transcript;
 mod uplink;
 mod wait;
 
-pub use cluster::{Cluster, NEWEST_RULES, NetworkMode};
+pub use cluster::{Cluster, NetworkMode};
 pub use command_line::{COORDINATORS, CommandLine};
 pub use document::{check_fields, text, whole};
 pub use event_bridge::{EventBridge, Received};

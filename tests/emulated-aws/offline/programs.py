@@ -17,7 +17,6 @@ from emulator import ACCOUNT, REGION, URL
 PROGRAMS = os.environ.get("MILLGRID_PROGRAMS")
 needs_programs = pytest.mark.skipif(not PROGRAMS, reason="the programs aren't built")
 TIMEOUT_SECONDS = 120
-NEWEST_RULES = 10
 
 
 def until(what, condition):
@@ -134,7 +133,7 @@ class Grid:
             until(
                 "the coordinator is bootstrapped", lambda: self.run("cluster", "bootstrap", "--single").returncode == 0
             )
-        until("the rules have risen", lambda: self.json("cluster", "history")["rules_version"] >= NEWEST_RULES)
+        self.millgrid("pool", "ls")
 
     def stop(self):
         self.boots = False

@@ -42,12 +42,8 @@ pub enum Scenario {
 
 impl Scenario {
     pub(crate) fn play(self, world: &mut World, slots: u64) -> Result<(), Stopped> {
-        let is_ready = |world: &World| {
-            let state = &world.oracle.state;
-            state.rules_version() == world.members[0].newest_rules
-                && state.sessions().len() == world.workers.len()
-        };
-        world.until("all workers have joined", MINUTE_US, is_ready)?;
+        await_workers(world)?;
+
         match self {
             Self::Evictions => evictions(world),
             Self::FixedDemand => fixed_demand(world),
@@ -57,6 +53,22 @@ impl Scenario {
             Self::Parking => parking::play(world),
         }
     }
+}
+
+/// Waits for the workers of a new grid. They connect at once, and the leader holds them until the rules have risen.
+fn await_workers(world: &mut World) -> Result<(), Stopped> {
+    let joined = |world: &World| world.oracle.state.sessions().len();
+
+    world.until("a worker has joined", MINUTE_US, |world| joined(world) > 0)?;
+    let rules = world.oracle.state.rules_version();
+    world.expect(
+        rules == world.members[0].newest_rules,
+        format!("a worker has joined under rules {rules}"),
+    )?;
+
+    world.until("all workers have joined", MINUTE_US, |world| {
+        joined(world) == world.workers.len()
+    })
 }
 
 fn evictions(world: &mut World) -> Result<(), Stopped> {

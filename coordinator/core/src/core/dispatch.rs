@@ -9,7 +9,7 @@ use proto::{
 use scheduler::{Feature, Outcome, State};
 
 use super::{
-    outcomes,
+    held_calls, outcomes,
     routes::{Kind, Parts, allows, answered_anywhere, call_name, kind_of, permission_for},
 };
 use crate::{
@@ -62,6 +62,10 @@ impl Parts<'_> {
             return self.context.finish(call, Err(refused));
         }
         if !self.context.is_led() || !answered_anywhere(&request) {
+            return self.context.finish(call, Err(refusal::not_leader()));
+        }
+        // The front then asks the leader, which holds the read. Clients refuse requests by the version that they read.
+        if held_calls::expects_raise(self.context, self.history) {
             return self.context.finish(call, Err(refusal::not_leader()));
         }
 

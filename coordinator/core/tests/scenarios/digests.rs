@@ -15,6 +15,7 @@ fn leader() -> (Core, MarkDigests) {
     let settings = Settings {
         member: 1,
         members: vec![1, 2, 3],
+        newest_rules: scheduler::OLDEST_RULES,
         ..settings()
     };
     let mut core = Core::new(settings, 0, State::new());

@@ -1,17 +1,20 @@
 //! Reads at a coordinator that follows.
 
 use bytes::Bytes;
-use coordinator_core::{CallId, Input, answered_anywhere};
+use coordinator_core::{CallId, Input, Settings, answered_anywhere};
 use proto::internal::call_request::Request;
 use proto::v1::{CancelJobRequest, ListQueuesRequest};
 
 use crate::harness::{Harness, settings};
 
-/// A follower with five applied entries.
+/// A follower with five applied entries, whose rules don't rise.
 fn follower() -> Harness {
     let mut follower = Harness {
         by_hand: true,
-        ..Harness::new(settings())
+        ..Harness::new(Settings {
+            newest_rules: scheduler::OLDEST_RULES,
+            ..settings()
+        })
     };
     follower.step(Input::Led(true));
     follower.apply(5);

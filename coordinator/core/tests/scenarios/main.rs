@@ -34,6 +34,7 @@ mod pools;
 mod results;
 mod retries;
 mod revisions;
+mod rising_rules;
 mod sample;
 mod schedules;
 mod streams;

@@ -20,7 +20,10 @@ fn elect(proposer: u64, log: Vec<Bytes>) -> Harness {
         })
     };
     log.into_iter().for_each(|data| harness.commit(data));
-    harness.leading()
+
+    let mut leader = harness.leading();
+    leader.commit_all();
+    leader
 }
 
 impl Harness {
@@ -177,8 +180,6 @@ fn a_long_id_never_reaches_the_log() {
 #[test]
 fn a_stream_is_no_way_around_the_quota_of_submits() {
     let mut leader = elect(1, Vec::new());
-    leader.step(Input::Tick);
-    leader.commit_all();
     let settings = Some(QuotaSettings {
         max_submits: Some(1),
         ..Default::default()

@@ -66,16 +66,13 @@ async fn audit_and_bounds_get_the_address_that_the_balancer_names() {
     let eighth = balancer(grpc, 8).await;
     let alice = authority.issue("millgrid", "client", "alice");
     let mut missing = BTreeSet::from(["192.0.2.7", "127.0.0.1"]);
-    // Addresses are noted once a new grid has raised its rules.
+    for port in [seventh, grpc.port()] {
+        let mut jobs = JobServiceClient::new(authority.connect(port, Some(&alice)).await.unwrap());
+        jobs.submit_job(submit(&port.to_string())).await.unwrap();
+    }
+
     for round in 0.. {
         assert!(round < 300, "the audit never has {missing:?}");
-        for port in [seventh, grpc.port()] {
-            let mut jobs =
-                JobServiceClient::new(authority.connect(port, Some(&alice)).await.unwrap());
-            jobs.submit_job(submit(&format!("{port}-{round}")))
-                .await
-                .unwrap();
-        }
         let mut cluster = ClusterServiceClient::new(authority.client(&node).await);
         let mut audit = cluster
             .read_audit(ReadAuditRequest::default())

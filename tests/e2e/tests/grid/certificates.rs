@@ -40,12 +40,9 @@ pub fn issuing(life: &str) -> Cluster {
     grid
 }
 
-/// A new grid makes tokens once it has raised its rules.
 pub fn token(grid: &Cluster, role: &str) -> String {
     let create = ["token", "create", "--role", role, "-o", "json"];
-    let made = eventually("a token", SHORT_TIMEOUT, || {
-        Some(grid.millgrid(create)).filter(|made| made.code == 0)
-    });
+    let made = grid.millgrid(create).ok();
     text(&made.json(), "secret").to_owned()
 }
 

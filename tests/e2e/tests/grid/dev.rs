@@ -2,22 +2,20 @@
 
 use std::{fs, time::Duration};
 
-use e2e::{
-    CommandLine, Grid, NEWEST_RULES, Options, Running, check_fields, processes_of, text, until,
-};
+use e2e::{CommandLine, Grid, Options, Running, check_fields, processes_of, text, until, whole};
 use rustix::process::Signal;
 
 use crate::SHORT_TIMEOUT;
 
 #[test]
-fn a_new_grid_follows_the_newest_rules_when_it_is_ready() {
+fn a_new_grid_accepts_every_field_of_a_job_when_it_is_ready() {
     let grid = Grid::start(Options {
         workers: 0,
         ..Options::default()
     });
 
     let history = grid.json(&["cluster", "history"]);
-    assert_eq!(history["rules_version"], NEWEST_RULES);
+    assert!(whole(&history, "rules_version") >= u64::from(proto::skew::NEWEST_FIELD_RULES));
 }
 
 #[test]
