@@ -24,6 +24,7 @@
 //!   Outboxes for accounting and webhooks.
 //! - **10**: results that name their attempt, one admission for all runnable work, outboxes that keep every end, reservations
 //!   under shared limits, an allowance for children beyond a budget, and commands' own exit codes.
+//! - **11**: evictions that make room under a shared limit.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
@@ -32,7 +33,7 @@ use crate::{Outcome, Rejection, State, apply::Transition, limits};
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
-pub const NEWEST_RULES: u32 = 10;
+pub const NEWEST_RULES: u32 = 11;
 const _: () = assert!(
     proto::skew::NEWEST_FIELD_RULES <= NEWEST_RULES,
     "a field of spec.proto needs newer rules"
@@ -154,6 +155,8 @@ pub enum Feature {
     TaskInputs,
     /// Staged tasks wait on their workers until they are recalled, and a lease's age counts from when it gets capacity.
     Parking,
+    /// Tasks are evicted from machines that keep a shared limit from allowing the claimant's.
+    SharedLimitPreemption,
 }
 
 impl Feature {
@@ -211,6 +214,7 @@ impl Feature {
             | Self::TaskInputs
             | Self::Parking
             | Self::OwnExitCodes => 10,
+            Self::SharedLimitPreemption => 11,
         }
     }
 }
