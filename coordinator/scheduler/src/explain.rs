@@ -68,7 +68,7 @@ impl State {
             (None, None)
         };
         let mut no_preemption = None;
-        if let Some(reason) = waits.then(|| self.reason_of_claims(id)).flatten() {
+        if let Some(reason) = waits.then(|| self.reason_of_evictions(id)).flatten() {
             reasons.insert(0, reason);
         } else if waits && !reasons.is_empty() && reasons.iter().all(is_about_workers) {
             let reason = self.reason_of_preemption(id, job, &self.requirements_of(job, ordinal));

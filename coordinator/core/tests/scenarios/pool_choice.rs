@@ -2,8 +2,8 @@
 
 use proto::internal::{call_request::Request, call_response::Response};
 use proto::v1::{
-    Capacity, ExplainJobRequest, IndexRange, JobSpec, MachinePrice, PlanJobsRequest, PoolSettings,
-    Resources, SharedLimit, TaskArray,
+    Capacity, CreateQueueRequest, ExplainJobRequest, IndexRange, JobSpec, MachinePrice,
+    PlanJobsRequest, PoolSettings, QueueSettings, Resources, SharedLimit, TaskArray,
 };
 
 use crate::{
@@ -383,4 +383,56 @@ fn a_job_that_waits_for_the_whole_limit_lets_short_jobs_pass_and_then_starts() {
         !cloud.zones_of(2).is_empty()
     });
     assert!(waited_ms < cloud.run_ms + BOOT_MS + 30_000, "{waited_ms}");
+}
+
+fn set_max(cloud: &mut Cloud, pool: &str, max: u32) {
+    let settings = PoolSettings {
+        max: Some(max),
+        ..PoolSettings::default()
+    };
+    set(&mut cloud.harness, pool, settings);
+}
+
+fn create_queue(cloud: &mut Cloud, name: &str, settings: QueueSettings) {
+    let create = CreateQueueRequest {
+        name: name.to_owned(),
+        settings: Some(settings),
+        ..CreateQueueRequest::default()
+    };
+    cloud.harness.ask(4, Request::CreateQueue(create));
+}
+
+#[test]
+fn an_urgent_job_evicts_the_tasks_that_hold_the_limit_once() {
+    for (tasks, nodes) in [(1, 0), (3, 0), (100, 0), (100, 2)] {
+        let mut cloud = priced(if nodes > 0 { 64 } else { 32 });
+        let preemptible = QueueSettings {
+            tier: Some(-1),
+            preemptible: Some(true),
+            ..QueueSettings::default()
+        };
+        create_queue(&mut cloud, "night", preemptible);
+
+        // The preemptible tasks get small machines.
+        set_max(&mut cloud, "big", 0);
+        cloud.run_ms = 36_000_000;
+        cloud.submit(JobSpec {
+            queue: "night".to_owned(),
+            ..job(tasks, 1, 0)
+        });
+        cloud.pass(10 * BOOT_MS);
+        set_max(&mut cloud, "big", 9);
+        let running: u64 = cloud.living().map(|one| one.attempts.len() as u64).sum();
+
+        cloud.submit(JobSpec {
+            nodes,
+            ..job(1, 32, 0)
+        });
+        assert!(explain(&mut cloud, 2).contains("under the shared limit `all`"));
+        let waited_ms = cloud.until(|cloud| !cloud.zones_of(2).is_empty());
+
+        assert!(waited_ms < BOOT_MS + 30_000, "{tasks} tasks: {waited_ms}");
+        let victim = cloud.harness.core.state().job(1).unwrap();
+        assert_eq!(victim.evictions, running, "{tasks} tasks");
+    }
 }

@@ -6,7 +6,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use proto::{
     ErrorReason,
-    internal::{CancelTasks, JobSubmission, OrdinalRange, Preempt, Request, RequeueTasks, preempt},
+    internal::{
+        CancelTasks, JobSubmission, OrdinalRange, Preempt, Request, RequeueTasks, command::Command,
+        preempt,
+    },
     v1::{AttemptKey, Cause},
 };
 
@@ -26,11 +29,29 @@ use crate::{
     },
 };
 
+/// Whether a command has a field that came with [`Feature::SharedLimitPreemption`].
+pub(super) fn clears_shared_limit(command: &Command) -> bool {
+    match command {
+        Command::Preempt(preempt) => preempt
+            .claims
+            .iter()
+            .any(|claim| !claim.displaced.is_empty()),
+        Command::ChangeReservations(change) => {
+            let mut reservations = change.moved.iter().chain(&change.added);
+            reservations.any(|reservation| reservation.is_clearing)
+        }
+        _ => false,
+    }
+}
+
 impl State {
     pub(crate) fn admit_preempt(&self, preempt: &Preempt) -> Result<(), Rejection> {
         let claims = &preempt.claims;
         let victims: usize = claims.iter().map(|claim| claim.victims.len()).sum();
-        let tasks: usize = claims.iter().map(|claim| claim.sessions.len()).sum();
+        let tasks: usize = claims
+            .iter()
+            .map(|claim| claim.sessions.len() + claim.displaced.len())
+            .sum();
 
         let most = limits::VICTIMS_IN_AN_ENTRY;
         Rejection::at_most("claims", victims, most, "the entry evicts {} attempts")?;
@@ -172,7 +193,7 @@ impl Transition<'_> {
         let mut count = 0;
         for (asked, valid) in approved {
             self.apply_claim(asked, &valid);
-            count += asked.sessions.len() as u32;
+            count += valid.tasks;
         }
         Outcome::Count(count)
     }
@@ -181,6 +202,11 @@ impl Transition<'_> {
     fn apply_claim(&mut self, asked: &preempt::Claim, valid: &ValidClaim) {
         for victim in &valid.victims {
             self.evict(victim, asked.job_id);
+        }
+
+        // Room under a shared limit is kept by the claimant's reservation.
+        if !asked.displaced.is_empty() {
+            return;
         }
 
         for id in &asked.sessions {

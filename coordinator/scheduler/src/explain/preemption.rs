@@ -12,8 +12,38 @@ use crate::{
 };
 
 impl State {
+    /// The reason to wait of a job for which tasks were evicted.
+    pub(super) fn reason_of_evictions(&self, id: u64) -> Option<Reason> {
+        self.reason_of_claims(id)
+            .or_else(|| self.reason_of_clearing(id))
+    }
+
+    /// The reason to wait of a job for which machines make way under a shared limit.
+    fn reason_of_clearing(&self, id: u64) -> Option<Reason> {
+        let mut reservations = self.reservations.iter();
+        let reservation = reservations.find(|one| one.job_id == id && one.is_clearing)?;
+        let pool = &reservation.pool;
+        let limit = self.pools.get(pool.as_str())?.limit_name()?;
+
+        let sessions = reservation.sessions.iter();
+        let victims = sessions
+            .filter_map(|session_id| self.sessions.get(session_id))
+            .flat_map(|session| self.leases_on(session))
+            .filter_map(|(_, record, _)| record.eviction.as_deref())
+            .filter(|eviction| eviction.claimant == id)
+            .count();
+
+        let room = format!("room for pool `{pool}` under the shared limit `{limit}`");
+        let detail = match victims {
+            0 => format!("emptied machines are stopping to make {room}"),
+            victims => format!("preempting {} to make {room}", tasks(victims)),
+        };
+        let workers = reservation.sessions.len() as u32;
+        Some(reason(WaitReason::Preempting, workers, detail, ""))
+    }
+
     /// The reason to wait of a job whose victims are stopping.
-    pub(super) fn reason_of_claims(&self, id: u64) -> Option<Reason> {
+    fn reason_of_claims(&self, id: u64) -> Option<Reason> {
         let sessions = self
             .sessions
             .values()

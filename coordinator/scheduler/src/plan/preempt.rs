@@ -5,6 +5,7 @@
 
 mod claims;
 mod search;
+mod shared_limit;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -118,6 +119,10 @@ impl State {
                 forecast.later_ms = earliest(forecast.later_ms, found.later_ms);
             }
         }
+
+        if forecast.tasks == 0 {
+            planner.forecast_clearance(claimant, &mut forecast);
+        }
         forecast
     }
 
@@ -152,7 +157,22 @@ impl<'s> Planner<'s> {
         if self.pending(head) == 0 {
             return true;
         }
+        if !self.may_search_for(head) {
+            return false;
+        }
 
+        let job = self.job(head.job_id());
+        self.claim_capacity(head, &Claimant::of(head.job_id(), job, head.requirements()));
+
+        let all_have_claims = self.pending(head) == 0;
+        if all_have_claims {
+            self.release(head.job_id());
+        }
+        all_have_claims
+    }
+
+    /// Whether this plan may look for a head's victims. If only time is lacking, it sets that of the next plan.
+    fn may_search_for(&mut self, head: &Head<'s>) -> bool {
         let Some(search_from_ms) = self.preempting.search_from_ms else {
             return false;
         };
@@ -168,20 +188,15 @@ impl<'s> Planner<'s> {
             self.wake_at(Some(from_ms));
             return false;
         }
-
-        self.claim_capacity(head, &Claimant::of(head.job_id(), job, head.requirements()));
-
-        let all_have_claims = self.pending(head) == 0;
-        if all_have_claims {
-            self.release(head.job_id());
-        }
-        all_have_claims
+        true
     }
 
     /// Proposes evictions and claims for as many tasks of a head as it can, trying the alternatives in their order.
     fn claim_capacity(&mut self, head: &Head<'s>, claimant: &Claimant) {
         for (alternative, shape) in head.requirements().shapes.iter().enumerate() {
-            let most = u64::from(self.pending(head)).min(self.allowance(head, shape));
+            let most = self
+                .tasks_without_victims(head)
+                .min(self.allowance(head, shape));
             for found in self.find_capacity(claimant, shape, most) {
                 self.wake_at(found.later_ms);
                 if !found.workers.is_empty() {
@@ -193,6 +208,15 @@ impl<'s> Planner<'s> {
                 break;
             }
         }
+    }
+
+    /// The number of a head's queued tasks for which nothing is evicted yet, on a worker or under a shared limit.
+    fn tasks_without_victims(&self, head: &Head<'s>) -> u64 {
+        let mut tasks = self.pending(head);
+        if self.is_clearing_for(head.job_id()) {
+            tasks = tasks.saturating_sub(head.requirements().nodes.max(1));
+        }
+        tasks.into()
     }
 
     /// Proposes a claim with its evictions, and withholds its capacity from the rest of the plan.
@@ -211,6 +235,7 @@ impl<'s> Planner<'s> {
             alternative: alternative as u32,
             grown: head.grown,
             victims: found.victims,
+            displaced: Vec::new(),
         });
     }
 

@@ -27,7 +27,10 @@ use self::{
     choice::Choice,
     start::{Clock, NO_TIME_LIMIT, Start},
 };
-pub(super) use self::{allowance::UNLIMITED, shared_limit::LimitRoom};
+pub(super) use self::{
+    allowance::UNLIMITED,
+    shared_limit::{BlockedSite, LimitRoom, Obstacle},
+};
 use super::{
     Planner,
     gangs::{Site, SiteName},
@@ -49,7 +52,7 @@ use crate::{
 pub(super) struct PlannedReservation<'s> {
     pub holder: Contender<'s>,
     pub choice: Choice,
-    grown: Option<u32>,
+    pub grown: Option<u32>,
     clock: Clock,
     stage: Stage,
     is_stored: bool,
@@ -88,6 +91,7 @@ impl PlannedReservation<'_> {
             sessions: self.choice.sessions.clone(),
             pool: site.pool.to_owned(),
             zone: site.zone.to_owned(),
+            is_clearing: self.choice.is_clearing,
         }
     }
 }
@@ -183,6 +187,10 @@ impl<'s> Planner<'s> {
         clock: &Clock,
         stored: &Reservation,
     ) -> Option<Choice> {
+        if let Some(choice) = self.keep_clearing(holder, clock, stored) {
+            return Some(choice);
+        }
+
         let must_stay =
             self.reserving.is_resumed || stored.sessions.iter().any(|id| self.is_reconnecting(*id));
         if must_stay {
@@ -257,6 +265,7 @@ impl<'s> Planner<'s> {
             self.overtake(&new);
             self.hold(new);
         }
+        self.clear_shared_limit(head);
 
         let reservation = self.reservation_of(holder.job);
         let has_expected_start = reservation.is_some_and(|own| own.choice.start.is_known());

@@ -7,6 +7,7 @@ mod budgets;
 mod drivers;
 mod pools;
 mod retries;
+mod urgent;
 mod work;
 
 use proto::{
@@ -70,6 +71,7 @@ pub(super) fn play(world: &mut World) -> Result<(), Stopped> {
     grid.whole_limit()?;
     grid.mixed_work()?;
     grid.endless_stream()?;
+    grid.urgent_behind_limit()?;
     grid.fixed_demand()?;
 
     world.until("the outboxes are empty", 60 * SECOND_US, |world| {

@@ -34,6 +34,8 @@ pub(super) struct Review<'s> {
 pub(super) struct ValidClaim {
     /// The resources of each task that claims.
     pub shape: Shape,
+    /// The number of tasks or nodes that get room.
+    pub tasks: u32,
     pub victims: Vec<VictimTasks>,
 }
 
@@ -120,7 +122,12 @@ impl<'s> Review<'s> {
             job_id: claim.job_id,
             grown: claim.grown,
         };
-        let count = claim.sessions.len() as u32;
+        let needs_machines = !claim.displaced.is_empty();
+        let count = if needs_machines {
+            job.settings.nodes().max(1)
+        } else {
+            claim.sessions.len() as u32
+        };
 
         if !self.has_unclaimed_tasks(job, claimant, count) {
             return None;
@@ -132,10 +139,19 @@ impl<'s> Review<'s> {
         if !self.claim_capacity(&mut effects, job, &shape, &claim.sessions) {
             return None;
         }
+        if !self.claim_machines(&mut effects, &claim.displaced) {
+            return None;
+        }
 
         self.approved.merge(effects);
-        self.count_claims(job, claimant, &shape, count);
-        Some(ValidClaim { shape, victims })
+        if !needs_machines {
+            self.count_claims(job, claimant, &shape, count);
+        }
+        Some(ValidClaim {
+            shape,
+            tasks: count,
+            victims,
+        })
     }
 
     /// Whether `count` more tasks wait that have no claim yet. A multi-node job must claim for all its nodes at once.
@@ -291,6 +307,26 @@ impl<'s> Review<'s> {
 
             let capacity = self.capacity_in(effects, *id, session);
             capacity.claimed.add(shape);
+            if !capacity.claimed.fits(&capacity.available) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Adds a claim of each whole session to `effects`. Returns false if one would keep a task, or is under no shared limit.
+    fn claim_machines(&self, effects: &mut ClaimEffects<'s>, session_ids: &[u64]) -> bool {
+        for id in session_ids {
+            let Some(session) = self.state.sessions.get(id) else {
+                return false;
+            };
+            let pool = self.state.pools.get(&*session.descriptor.pool);
+            if pool.is_none_or(|pool| pool.shared_limit.is_none()) {
+                return false;
+            }
+
+            let capacity = self.capacity_in(effects, *id, session);
+            capacity.claimed.add(&session.descriptor.capacity);
             if !capacity.claimed.fits(&capacity.available) {
                 return false;
             }

@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use self::shared_limit::ready_room;
+use self::shared_limit::{ready_room, room_being_cleared};
 use super::{
     GangDemand, JOBS, WantedLaunch,
     sources::{Host, Source, booting_hosts},
@@ -190,6 +190,10 @@ impl<'s> Survey<'s> {
             return;
         }
 
+        if let Some(room) = reservation.and_then(room_being_cleared) {
+            self.hold_room(&contender, room);
+            return;
+        }
         if let Some(reservation) = reservation
             && let Some(room) = ready_room(reservation)
             && self.exceeds_limit(room)

@@ -1,5 +1,7 @@
 //! The choice of victims: on which workers room is cheapest to make, and whom to evict there.
 
+mod machines;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, BinaryHeap},
@@ -7,6 +9,7 @@ use std::{
 
 use proto::v1::AttemptKey;
 
+pub(super) use self::machines::FoundMachines;
 use crate::{
     State,
     plan::worker::Worker,
@@ -136,7 +139,7 @@ struct Offer {
 }
 
 /// A tentative choice of workers and victims, on a copy of the search's selection.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Trial<'s> {
     selection: VictimSelection<'s>,
     /// The position of the worker of each task.
@@ -287,12 +290,19 @@ impl<'s> Search<'s> {
             return None;
         }
 
+        let trial = self.place_nodes(request, site, nodes);
+        (trial.workers.len() == nodes).then_some(trial)
+    }
+
+    /// Like [`Self::try_site`], for as many of the nodes as the site has room for.
+    fn place_nodes(&self, request: &CapacityRequest, site: &[usize], nodes: usize) -> Trial<'s> {
         let mut trial = self.new_trial();
         let mut offers = self.offers(&mut trial.selection, request, site.iter().copied());
         let mut unused: BTreeSet<usize> = site.iter().copied().collect();
 
-        while trial.workers.len() < nodes {
-            let offer = self.pop_best(&mut trial.selection, request, &mut offers)?;
+        while trial.workers.len() < nodes
+            && let Some(offer) = self.pop_best(&mut trial.selection, request, &mut offers)
+        {
             // A worker takes only one node.
             if !unused.remove(&offer.worker) {
                 continue;
@@ -304,7 +314,7 @@ impl<'s> Search<'s> {
         }
 
         self.spare_needless(&mut trial.selection, &trial.workers, &mut trial.victims);
-        Some(trial)
+        trial
     }
 
     fn new_trial(&self) -> Trial<'s> {
@@ -319,14 +329,9 @@ impl<'s> Search<'s> {
     fn commit(&mut self, trial: Trial<'s>) -> FoundCapacity {
         self.selection = trial.selection;
 
-        let victims = trial
-            .victims
-            .iter()
-            .map(|at| self.candidates[*at].victim.key)
-            .collect();
         FoundCapacity {
             workers: trial.workers,
-            victims,
+            victims: self.keys(&trial.victims),
             attempts: self.attempts(&trial.victims),
             later_ms: None,
         }
@@ -497,6 +502,11 @@ impl<'s> Search<'s> {
         }
         selection.staying.put_back(victim);
         selection.taken.remove(&at);
+    }
+
+    fn keys(&self, victims: &[usize]) -> Vec<AttemptKey> {
+        let candidates = victims.iter().map(|at| &self.candidates[*at]);
+        candidates.map(|candidate| candidate.victim.key).collect()
     }
 
     fn worst_cost(&self, victims: &[usize]) -> Option<EvictionCost> {

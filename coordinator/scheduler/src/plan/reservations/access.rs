@@ -198,10 +198,10 @@ impl<'s> Planner<'s> {
     fn barrier_of_shared_limit(&self, job: &Contender) -> Option<Barrier> {
         let pools = self.state.pools.keys();
         for pool in pools.filter(|pool| self.state.fits_machine(job.job, pool)) {
-            // Once a reservation waits for no more tasks, its machines are about to be started.
+            // Once a reservation waits for no more tasks, or only for evicted ones, its machines are about to be started.
             let starting = self.reserving.held.iter().find(|reservation| {
                 let choice = &reservation.choice;
-                !choice.awaits_tasks
+                choice.holds_limit()
                     && choice.counts_on_limit_of(pool)
                     && !self.passes(job, reservation)
             });

@@ -43,6 +43,8 @@ pub(in crate::plan) struct Choice {
     pub limit_room: Option<LimitRoom>,
     /// A shared limit has room for the job only once other machines have stopped.
     pub is_behind_limit: bool,
+    /// The tasks in the way are evicted.
+    pub is_clearing: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -69,6 +71,7 @@ impl Choice {
             awaits_tasks: true,
             limit_room: None,
             is_behind_limit: false,
+            is_clearing: false,
         }
     }
 
@@ -99,6 +102,11 @@ impl Choice {
         self.needs_places
             && self.awaits_tasks
             && (self.is_in_pool(pool) || self.counts_on_limit_of(pool))
+    }
+
+    /// Whether the job's part of a shared limit is kept even from tasks without a time limit.
+    pub fn holds_limit(&self) -> bool {
+        !self.awaits_tasks || self.is_clearing
     }
 
     /// Whether the job counts on the free CPUs of a pool's shared limit.
@@ -328,7 +336,7 @@ impl<'s> Planner<'s> {
     }
 
     /// Combines the `chosen` candidates, which start when the last of them is free.
-    fn choice_of(
+    pub(super) fn choice_of(
         &self,
         holder: &Contender,
         clock: &Clock,
@@ -525,7 +533,7 @@ impl<'s> Planner<'s> {
     /// Whether a pool has started a machine for other work since a reservation that still waits for tasks, and the machine has
     /// run nothing yet.
     pub(super) fn is_new_machine(&self, worker: &Worker, reservation: &PlannedReservation) -> bool {
-        if !reservation.choice.awaits_tasks || !self.is_unused(worker) {
+        if reservation.choice.holds_limit() || !self.is_unused(worker) {
             return false;
         }
         let Some(machine) = self.machine_of(worker.descriptor) else {

@@ -1,8 +1,11 @@
 //! Reserved room under a shared limit. A job whose machines the limit has no CPUs for reserves other machines whole, as it
 //! would reserve workers. Their pools give them up once all are idle (module `launches`).
 
+mod clearing;
+
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
+pub(in crate::plan) use self::clearing::{BlockedSite, Obstacle};
 use super::{
     Clock, Contender, Start,
     candidate::{Candidate, MAX_SPARES_IF_NEAR, MAX_SPARES_IF_UNKNOWN},
@@ -228,13 +231,23 @@ impl<'s> Planner<'s> {
             chosen.extend(self.take_vacancies(vacancies, excess_cpu_milli)?);
         }
 
+        Some(self.limit_room(limited, machines, chosen))
+    }
+
+    /// The room for this many `machines`, once those of the `chosen` candidates have stopped.
+    fn limit_room(
+        &self,
+        limited: &LimitedPool<'s>,
+        machines: u32,
+        chosen: &[Candidate],
+    ) -> LimitRoom {
         let mut kept_pools = Vec::new();
         if machines > 0 && limited.excess_cpu_milli(machines + 1) > 0 {
             let pools = self.state.pools_beside(limited.pool);
             kept_pools.extend(pools.map(|(name, _)| name.clone()));
         }
 
-        Some(LimitRoom {
+        LimitRoom {
             pool: limited.name.clone(),
             group: limited.group.name.clone(),
             machines,
@@ -243,7 +256,7 @@ impl<'s> Planner<'s> {
                 .filter_map(Candidate::displaced_session)
                 .collect(),
             kept_pools,
-        })
+        }
     }
 
     fn cpu_milli_of_session(&self, id: u64) -> u64 {

@@ -55,6 +55,16 @@ impl Start {
         }
     }
 
+    /// The start in the room of evicted tasks, which may stop at any moment and are given up at `overdue_ms`.
+    pub fn after_evictions(now_ms: u64, overdue_ms: u64) -> Self {
+        Self {
+            due_ms: overdue_ms.max(now_ms + 1),
+            is_certain: false,
+            review_ms: (overdue_ms > now_ms).then_some(overdue_ms),
+            ..Self::at(now_ms)
+        }
+    }
+
     pub fn is_known(&self) -> bool {
         self.due_ms < u64::MAX
     }
@@ -207,6 +217,20 @@ impl<'s> Planner<'s> {
         Some(LeaseEnd { at, job, lease })
     }
 
+    /// Whether another job's reservation keeps a job from capacity of this shape on a worker.
+    pub(super) fn is_behind_reservation(
+        &self,
+        holder: &Contender,
+        worker: &Worker,
+        shape: &Shape,
+    ) -> bool {
+        worker.reserved.iter().any(|other| {
+            !other.admits(holder.requirements)
+                && !self.passes(holder, &other.reservation)
+                && !worker.fits_beside(shape, other)
+        })
+    }
+
     /// The moment at which a worker has capacity of this shape for a job.
     pub(super) fn start_on(
         &self,
@@ -215,12 +239,7 @@ impl<'s> Planner<'s> {
         worker: &Worker,
         shape: &Shape,
     ) -> Start {
-        let is_behind_reservation = worker.reserved.iter().any(|other| {
-            !other.admits(holder.requirements)
-                && !self.passes(holder, &other.reservation)
-                && !worker.fits_beside(shape, other)
-        });
-        if is_behind_reservation {
+        if self.is_behind_reservation(holder, worker, shape) {
             return Start::UNKNOWN;
         }
         if shape.fits(&worker.free) {

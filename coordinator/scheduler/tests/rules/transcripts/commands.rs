@@ -144,6 +144,7 @@ pub fn read(text: &str, state: &State) -> Option<C> {
                 job_id: number("job"),
                 sessions: line.numbers("sessions"),
                 victims,
+                displaced: line.numbers("displaced"),
                 ..Claim::default()
             };
             C::Preempt(Preempt {

@@ -337,7 +337,9 @@ impl View<'_> {
             let granted_ms = self.world.oracle.granted_ms[&key.into()];
             let is_young = self.state.time_ms()
                 < granted_ms + PATIENCE_MS.max(granted_ms.saturating_sub(held.since_ms));
+            let is_evicted = held.is_clearing && self.state.max_grace_ms(&key).is_some();
             let end_ms = match self.limit_ms(key.job_id) {
+                _ if is_evicted => 0,
                 0 if is_young => young_ms,
                 0 => u64::MAX,
                 limit_ms => granted_ms + limit_ms,

@@ -13,6 +13,13 @@ pub(super) fn ready_room<'r>(reservation: &'r PlannedReservation) -> Option<&'r 
     (!reservation.choice.awaits_tasks && room.machines > 0).then_some(room)
 }
 
+/// The machines to start for a reservation that waits only for evicted tasks. No pool may grow into their CPUs meanwhile.
+pub(super) fn room_being_cleared<'r>(reservation: &'r PlannedReservation) -> Option<&'r LimitRoom> {
+    let choice = &reservation.choice;
+    let room = choice.limit_room.as_ref()?;
+    (choice.is_clearing && choice.awaits_tasks).then_some(room)
+}
+
 impl<'s> Survey<'s> {
     /// Finds the first reservation of a job that needs a certain zone, in which no pool has a worker for it. Plans keep it up
     /// from then on.
@@ -42,6 +49,10 @@ impl<'s> Survey<'s> {
         };
         self.spare_reserved_sessions(Some(&reservation));
 
+        if let Some(room) = room_being_cleared(&reservation) {
+            self.hold_room(&reservation.holder, room);
+            return;
+        }
         let Some(room) = ready_room(&reservation) else {
             return;
         };
@@ -87,7 +98,7 @@ impl<'s> Survey<'s> {
 
     /// Keeps the capacity for a room's machines from later jobs. Returns whether it yields to tasks, because one that comes
     /// before the job could use a machine under the same limit.
-    fn hold_room(&mut self, job: &Contender, room: &LimitRoom) -> bool {
+    pub(super) fn hold_room(&mut self, job: &Contender, room: &LimitRoom) -> bool {
         let pools = &self.planner.state.pools;
         let Some((name, pool)) = pools.get_key_value(&room.pool) else {
             return false;
