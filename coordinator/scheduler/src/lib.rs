@@ -70,5 +70,5 @@ pub use submission::requests::Note;
 pub use submission::schedules::ScheduleOutcome;
 pub use view::{
     Backlog, Grouping, Inherited, Instruction, JobFilter, JobSubmissionView, JobVersion,
-    LogLocation, Page, ResultChange, SessionView, TaskOutputs, TimelineQuery, Totals,
+    LogLocation, Page, Reader, ResultChange, SessionView, TaskOutputs, TimelineQuery, Totals,
 };

@@ -24,7 +24,7 @@
 //!   Outboxes for accounting and webhooks.
 //! - **10**: results that name their attempt, one admission for all runnable work, outboxes that keep every end, reservations
 //!   under shared limits, an allowance for children beyond a budget, and commands' own exit codes.
-//! - **11**: evictions that make room under a shared limit.
+//! - **11**: evictions that make room under a shared limit, and superseded results that stay readable for `job:` inputs.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
@@ -157,6 +157,8 @@ pub enum Feature {
     Parking,
     /// Tasks are evicted from machines that keep a shared limit from allowing the claimant's.
     SharedLimitPreemption,
+    /// A `job:` input may get a superseded result, and that result records how its task's rerun has ended.
+    ReadableSuperseded,
 }
 
 impl Feature {
@@ -214,7 +216,7 @@ impl Feature {
             | Self::TaskInputs
             | Self::Parking
             | Self::OwnExitCodes => 10,
-            Self::SharedLimitPreemption => 11,
+            Self::SharedLimitPreemption | Self::ReadableSuperseded => 11,
         }
     }
 }

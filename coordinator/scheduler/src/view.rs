@@ -3,6 +3,7 @@
 mod grid;
 mod insights;
 mod jobs;
+mod readers;
 mod results;
 mod retries;
 mod revisions;
@@ -11,6 +12,7 @@ mod totals;
 
 pub use self::grid::Backlog;
 pub use self::insights::{Grouping, JobVersion, TimelineQuery};
+pub use self::readers::Reader;
 pub use self::results::{ResultChange, TaskOutputs};
 pub(crate) use self::tasks::state_of;
 pub use self::totals::{Inherited, Totals};

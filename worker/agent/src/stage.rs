@@ -30,6 +30,7 @@ mod place;
 pub(crate) mod progress;
 mod publish;
 mod reading;
+mod replaced;
 mod requests;
 mod reuse;
 mod select;

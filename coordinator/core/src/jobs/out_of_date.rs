@@ -1,7 +1,7 @@
 //! Finds the succeeded tasks whose `job:` inputs have changed since they ran (`docs/design/results.md`).
 //!
-//! Nothing is stored for this. A task is out of date if a result that it reads changed after its grant, or if it reads
-//! from a task that is out of date.
+//! Nothing is stored about readers. A task is out of date if a result that it reads changed after its grant, if it got a
+//! superseded result, or if it reads from a task that is out of date.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use proto::{
     ranges, template,
     v1::{ExplainJobRequest, IndexRange, OutOfDate},
 };
-use scheduler::{Detail, ResultChange, State};
+use scheduler::{Detail, Feature, Reader, ResultChange, State};
 
 use crate::{
     auth::authorization::{Action, Rights},
@@ -71,6 +71,17 @@ struct NotFetched(Vec<u64>);
 struct FlowJob<'s> {
     state: &'s State,
     sources: Vec<Source>,
+    /// Whether the grid's rules let its tasks read superseded results.
+    reads_superseded: bool,
+}
+
+/// An input, with the job that it takes files from.
+struct SourceJob<'s> {
+    state: &'s State,
+    id: u64,
+    source: &'s Source,
+    /// The relation of the input's job to this one, if it may have got superseded results.
+    reader: Option<Reader>,
 }
 
 /// The out-of-date tasks of one job, and the jobs behind that.
@@ -210,7 +221,12 @@ fn collect_jobs<'s>(
                     budget.is_incomplete = true;
                 }
             }
-            jobs.insert(id, FlowJob { state, sources });
+            let job = FlowJob {
+                state,
+                sources,
+                reads_superseded: current.has(Feature::ReadableSuperseded),
+            };
+            jobs.insert(id, job);
         }
     }
     Ok(jobs)
@@ -253,9 +269,17 @@ fn examine(
             continue;
         };
 
-        let state = jobs[&job].state;
-        if !state.had_ended_by(job, first_grant_ms) {
-            let changed = readers_of_changed(state, job, source, &successes, budget);
+        let source_job = SourceJob {
+            state: jobs[&job].state,
+            id: job,
+            source,
+            reader: reader
+                .state
+                .reader(id, job)
+                .filter(|_| reader.reads_superseded),
+        };
+        if may_have_changed(&source_job, first_grant_ms) {
+            let changed = readers_of_changed(&source_job, &successes, budget);
             finding.add(changed, [job], [id]);
         }
         if !upstream.indexes.is_empty() && budget.spend(successes.len()) {
@@ -269,14 +293,16 @@ fn examine(
     finding
 }
 
-/// The indexes of the `readers` for which a source in `job` has changed after their grant.
-fn readers_of_changed(
-    state: &State,
-    job: u64,
-    source: &Source,
-    readers: &[Success],
-    budget: &mut Budget,
-) -> Vec<u64> {
+/// Whether any task that was granted from this time on may have got other files than the job's present results.
+fn may_have_changed(job: &SourceJob<'_>, granted_ms: i64) -> bool {
+    let stays_superseded = |reader| job.state.may_stay_superseded(job.id, reader);
+    !job.state.had_ended_by(job.id, granted_ms) || job.reader.is_some_and(stays_superseded)
+}
+
+/// The indexes of the `readers` that got other files from `job` than its present results.
+fn readers_of_changed(job: &SourceJob<'_>, readers: &[Success], budget: &mut Budget) -> Vec<u64> {
+    let source = job.source;
+
     // Unless each task reads another one, all tasks share one answer.
     let mut shared_ms = None;
 
@@ -285,7 +311,7 @@ fn readers_of_changed(
         let only = index_read_by(source, reader.index);
         let changed_ms = match shared_ms {
             Some(shared_ms) => shared_ms,
-            None => last_change_ms(state, job, source, only, budget),
+            None => last_change_ms(job, only, budget),
         };
         if source.tasks() != SourceTasks::SameIndex {
             shared_ms = Some(changed_ms);
@@ -331,19 +357,23 @@ fn index_read_by(source: &Source, reader_index: u64) -> Option<u64> {
     }
 }
 
-/// The time at which the files of a source last changed, among all tasks of its job or `only` one.
-fn last_change_ms(
-    state: &State,
-    job: u64,
-    source: &Source,
-    only: Option<u64>,
-    budget: &mut Budget,
-) -> Option<i64> {
-    let change_ms = |ordinal: u32| match state.last_result_change(job, ordinal)? {
-        ResultChange::Replaced { wall_ms } => Some(wall_ms),
-        ResultChange::Added { wall_ms } => is_read(state, job, ordinal, source).then_some(wall_ms),
+/// The time before which a grant got other files of a source than the present ones, among all tasks of its job or `only` one.
+fn last_change_ms(job: &SourceJob<'_>, only: Option<u64>, budget: &mut Budget) -> Option<i64> {
+    let SourceJob {
+        state,
+        id,
+        source,
+        reader,
+    } = *job;
+
+    let change_ms = |ordinal: u32| match state.last_result_change(id, ordinal)? {
+        ResultChange::Replaced { wall_ms } => {
+            let until_ms = reader.and_then(|reader| state.superseded_until_ms(id, ordinal, reader));
+            until_ms.max(Some(wall_ms))
+        }
+        ResultChange::Added { wall_ms } => is_read(state, id, ordinal, source).then_some(wall_ms),
     };
-    let ordinals = budget.afford(ordinals(state, job, only));
+    let ordinals = budget.afford(ordinals(state, id, only));
     ordinals.filter_map(change_ms).max()
 }
 

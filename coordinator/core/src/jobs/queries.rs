@@ -8,7 +8,7 @@ use proto::{
     ranges::Effort,
     v1,
 };
-use scheduler::{Holdings, JobFilter, State, TaskOutputs, Visibility};
+use scheduler::{Feature, Holdings, JobFilter, Reader, State, TaskOutputs, Visibility};
 
 use crate::{
     auth::authorization::{Action, Rights},
@@ -517,11 +517,14 @@ pub(crate) fn list_outputs(
     let selection = select(request.job_id, ranges, &request.ranges)?;
     let from = page_start(&request.page_token)?.unwrap_or(0);
     let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
+    let staging = staging_reader(context.state(), origin, request.job_id);
     let states: &[v1::TaskState] = match request.revision {
         Some(revision) => {
             check_revision(state, request.job_id, revision)?;
             &[]
         }
+        // A rerun of results always adds a revision.
+        None if staging.is_some() && state.current_revision(request.job_id) > 0 => &[],
         None => &[v1::TaskState::Succeeded],
     };
     let (ordinals, next) = state
@@ -533,9 +536,12 @@ pub(crate) fn list_outputs(
         ..v1::ListOutputsResponse::default()
     };
     for ordinal in ordinals {
-        let outputs = match request.revision {
-            Some(revision) => state.outputs_of_revision(request.job_id, ordinal, revision),
-            None => state.result(request.job_id, ordinal),
+        let outputs = match (request.revision, staging) {
+            (Some(revision), _) => state.outputs_of_revision(request.job_id, ordinal, revision),
+            (None, Some((reader, granted_ms))) => {
+                state.outputs_for_reader(request.job_id, ordinal, reader, granted_ms)
+            }
+            (None, None) => state.result(request.job_id, ordinal),
         };
         let Some(outputs) = outputs else {
             continue;
@@ -551,6 +557,19 @@ pub(crate) fn list_outputs(
         }
     }
     Ok(Response::ListOutputs(page))
+}
+
+/// The reader and the time of its grant, if a worker makes this call to stage a task's inputs from `source`. A command that
+/// is running gets only results, like any other client.
+fn staging_reader(state: &State, origin: &CallOrigin, source: u64) -> Option<(Reader, i64)> {
+    if !state.has(Feature::ReadableSuperseded) {
+        return None;
+    }
+
+    let task = origin.parent?;
+    let ordinal = proto::ranges::ordinal_of(state.ranges(task.job_id)?, task.index)?;
+    let granted_ms = state.staging_granted_ms(task.job_id, ordinal)?;
+    Some((state.reader(task.job_id, source)?, granted_ms))
 }
 
 fn check_revision(state: &State, job: u64, revision: u32) -> Result<(), Refusal> {

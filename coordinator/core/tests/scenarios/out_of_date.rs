@@ -108,20 +108,56 @@ impl Flow {
         };
 
         self.harness.pass(100);
-        for item in [
-            Item::Ended(ended),
-            Item::Published(v1::Published::default()),
-        ] {
-            self.reports += 1;
-            let report = v1::Report {
-                first_sequence: self.reports,
-                items: vec![v1::ReportItem {
-                    attempt: Some(key),
-                    item: Some(item),
-                }],
-            };
-            self.harness.say(WORKER, Message::Report(report));
-        }
+        self.report(key, Item::Ended(ended));
+        self.report(key, Item::Published(v1::Published::default()));
+    }
+
+    /// The attempts whose outputs a task's first attempt gets from a job.
+    fn listed_for(&mut self, job_id: u64, ordinal: u32, source: u64) -> Vec<u32> {
+        let key = AttemptKey {
+            job_id,
+            ordinal,
+            attempt: 1,
+        };
+        let list = Request::ListOutputs(v1::ListOutputsRequest {
+            job_id: source,
+            ..v1::ListOutputsRequest::default()
+        });
+
+        let worker = sample::caller("w", Role::Worker);
+        let answer = self.harness.call(worker, sample::of_task(key, list));
+        let Ok(Response::ListOutputs(page)) = answer else {
+            panic!("job {source} isn't listed: {answer:?}")
+        };
+        page.objects.iter().map(|object| object.attempt).collect()
+    }
+
+    /// Lets an attempt fail.
+    fn fail(&mut self, job_id: u64, ordinal: u32, attempt: u32) {
+        let key = AttemptKey {
+            job_id,
+            ordinal,
+            attempt,
+        };
+        let ended = v1::Ended {
+            exit_code: 1,
+            ..sample::success()
+        };
+
+        self.harness.pass(100);
+        self.report(key, Item::Ended(ended));
+    }
+
+    fn report(&mut self, key: AttemptKey, item: Item) {
+        self.reports += 1;
+        let report = v1::Report {
+            first_sequence: self.reports,
+            items: vec![v1::ReportItem {
+                attempt: Some(key),
+                item: Some(item),
+            }],
+        };
+        self.harness.say(WORKER, Message::Report(report));
     }
 
     /// Submits the job with this id, and lets both tasks succeed.
@@ -206,6 +242,33 @@ fn a_retry_withdraws_a_result_even_if_its_task_never_starts_again() {
     };
     flow.call(Request::CancelJob(cancel)).unwrap();
     assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
+}
+
+#[test]
+fn a_task_that_gets_a_superseded_result_is_out_of_date_even_if_the_rerun_fails() {
+    let mut flow = Flow::new();
+    flow.run(1, &[]);
+    flow.retry(1, 1);
+
+    flow.submit(&["job:1.{index}/n"]);
+    assert_eq!(flow.listed_for(2, 1, 1), [1, 1]);
+    flow.publish(2, 0, 1);
+    flow.publish(2, 1, 1);
+    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
+
+    flow.fail(1, 1, 2);
+    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
+
+    // The reader's own rerun gets the same files.
+    flow.retry(2, 1);
+    flow.publish(2, 1, 2);
+    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
+
+    // A job that is submitted after the failure gets only results.
+    flow.submit(&["job:1/"]);
+    assert_eq!(flow.listed_for(3, 0, 1), [1]);
+    flow.publish(3, 0, 1);
+    assert_eq!(flow.out_of_date(3), "");
 }
 
 #[test]

@@ -148,6 +148,7 @@ impl Transition<'_> {
         }
 
         self.state.withdraw_reuse(&key);
+        self.state.note_end_of_rerun(&key, end);
         self.state.store_attempt_end(ending, end);
         self.touch_tasks(key.job_id, key.ordinal, 1);
 

@@ -11,7 +11,7 @@ use proto::{
 
 use super::{Transition, cancel::cut, ends::Ending};
 use crate::{
-    Event, Feature, Outcome, State,
+    End, Event, Feature, Outcome, State,
     job::{EndedAttempt, Phase, Publication, Published, RareFields, TaskPhase},
     limits,
 };
@@ -212,6 +212,27 @@ impl State {
         count_reuse(extra, Some(&published.manifest), &Manifest::default());
         published.manifest.reused_job_id = 0;
         extra.outputs.insert(key.ordinal, published);
+    }
+
+    /// Records with a task's superseded outputs that its rerun ends without new ones. That decides which readers get them.
+    pub(super) fn note_end_of_rerun(&mut self, key: &AttemptKey, end: End) {
+        if key.attempt == 1 || !self.has(Feature::ReadableSuperseded) {
+            return;
+        }
+        let wall_ms = self.wall_ms;
+        let job = self.attempt_job_mut(key);
+        let Some(mut published) = job.last_published(key.ordinal) else {
+            return;
+        };
+
+        let first_ms = match end {
+            End::Succeeded => &mut published.emptied_ms,
+            End::Failed | End::Cancelled => &mut published.rerun_failed_ms,
+            End::Publishing | End::Retried { .. } => return,
+        };
+        first_ms.get_or_insert(wall_ms);
+
+        job.extra_mut().outputs.insert(key.ordinal, published);
     }
 
     /// Stores a task's outputs in place of any earlier ones, and updates its job's counts of overwritten and reused ones.

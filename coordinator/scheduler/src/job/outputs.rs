@@ -30,6 +30,11 @@ pub(crate) struct Published {
     pub published_ms: Option<i64>,
     /// The task's last publication under each earlier revision, oldest first. These have no earlier ones themselves.
     pub earlier: Vec<Published>,
+    /// The wall clock at which a later attempt first ended the task as failed or cancelled. Recorded from
+    /// [`crate::Feature::ReadableSuperseded`] on.
+    pub rerun_failed_ms: Option<i64>,
+    /// The wall clock at which a later attempt first succeeded without outputs, recorded likewise.
+    pub emptied_ms: Option<i64>,
 }
 
 impl Published {
@@ -62,6 +67,8 @@ impl Published {
             revision: self.revision,
             published_ms: self.published_ms,
             earlier: earlier.collect(),
+            rerun_failed_ms: self.rerun_failed_ms,
+            emptied_ms: self.emptied_ms,
         }
     }
 
@@ -81,6 +88,8 @@ impl From<state_tasks::Published> for Published {
             revision: message.revision,
             published_ms: message.published_ms,
             earlier: message.earlier.into_iter().map(Self::from).collect(),
+            rerun_failed_ms: message.rerun_failed_ms,
+            emptied_ms: message.emptied_ms,
         }
     }
 }

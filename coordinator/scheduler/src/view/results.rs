@@ -81,9 +81,7 @@ impl State {
         let published = job.last_published(ordinal)?;
         let facts = job.facts(ordinal);
 
-        let withdrawn_ms = next_grant_ms(job, ordinal, &facts, published.attempt)
-            .or_else(|| retried_ms(job, ordinal, &published));
-        if let Some(wall_ms) = withdrawn_ms {
+        if let Some(wall_ms) = withdrawn_ms(job, ordinal, &facts, &published) {
             return Some(ResultChange::Replaced { wall_ms });
         }
 
@@ -132,7 +130,7 @@ fn publications(job: &Job, ordinal: u32) -> impl Iterator<Item = TaskOutputs> {
     all.map(move |published| view_of(job, ordinal, published))
 }
 
-fn view_of(job: &Job, ordinal: u32, published: Published) -> TaskOutputs {
+pub(super) fn view_of(job: &Job, ordinal: u32, published: Published) -> TaskOutputs {
     TaskOutputs {
         attempt: published.attempt,
         revision: job.revision_of_outputs(ordinal, &published),
@@ -142,7 +140,18 @@ fn view_of(job: &Job, ordinal: u32, published: Published) -> TaskOutputs {
     }
 }
 
-/// The wall clock at the grant of a task's first attempt after this one. `facts` are the task's ended attempts.
+/// A time by which a retry had superseded a publication. `facts` are the task's ended attempts.
+pub(super) fn withdrawn_ms(
+    job: &Job,
+    ordinal: u32,
+    facts: &[EndedAttempt],
+    published: &Published,
+) -> Option<i64> {
+    next_grant_ms(job, ordinal, facts, published.attempt)
+        .or_else(|| retried_ms(job, ordinal, published))
+}
+
+/// The wall clock at the grant of a task's first attempt after this one.
 fn next_grant_ms(job: &Job, ordinal: u32, facts: &[EndedAttempt], attempt: u32) -> Option<i64> {
     if let Some(fact) = facts.iter().find(|fact| fact.attempt > attempt) {
         return Some(fact.granted_wall_ms);

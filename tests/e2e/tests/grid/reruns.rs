@@ -162,6 +162,38 @@ fn dependents_that_succeeded_are_named_or_run_again() {
 }
 
 #[test]
+fn readers_get_the_earlier_result_during_a_retry_and_after_its_failure() {
+    let grid = Grid::shared();
+    let shell = shell_of(&grid, "rerun-fay");
+    let gate = grid.file("rerun-fay/gate").display().to_string();
+    let rerun = format!("until [ -e {gate} ]; do sleep 0.1; done; exit 3");
+    let task = format!("sh -c 'echo {{attempt}} > o; [ {{attempt}} = 1 ] || ({rerun})'");
+    let source = shell(&format!("millgrid submit --wait --out o -- {task}"))
+        .ok()
+        .id();
+    let submit = format!("millgrid submit --hold --in job:{source}/o");
+    let during = shell(&format!("{submit} --after {source} -- grep 1 o"))
+        .ok()
+        .id();
+    let after = shell(&format!("{submit} -- grep 1 o")).ok().id();
+
+    shell(&format!("millgrid retry {source}")).ok();
+    shell(&format!(
+        "millgrid job release {during}; millgrid wait {during}"
+    ))
+    .ok();
+
+    shell(&format!("touch {gate}; millgrid wait {source}")).exits(3);
+    shell(&format!(
+        "millgrid job release {after}; millgrid wait {after}"
+    ))
+    .ok();
+
+    assert_eq!(grid.job(during)["out_of_date"]["tasks"], 1);
+    assert_eq!(grid.job(after)["out_of_date"]["tasks"], 1);
+}
+
+#[test]
 fn run_says_why_it_waits_and_show_says_what_the_task_uses() {
     let grid = Grid::shared();
     let run = "millgrid run --hold --cpus 0.1 -- sleep 100";

@@ -141,7 +141,11 @@ impl Trial {
             b: 0,
         };
         let submission = Submission {
-            work: Work::Merge { source, parameters },
+            work: Work::Merge {
+                source,
+                needs_success: dependency == "--after",
+                parameters,
+            },
             code: self.code,
             has_optional_outputs: false,
             reuse: Reuse::Never,

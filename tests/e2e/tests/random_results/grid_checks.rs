@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{
     journal::{Files, Run, Stamp, files_below},
-    model::{Attempt, Job, Listing, Reuse, Storage},
+    model::{Attempt, Job, Listing, Reuse, Storage, Work},
     record::{check_table, items, parameters_of},
     trial::{DIRECTORIES, Trial},
 };
@@ -170,17 +170,28 @@ impl Trial {
         }
     }
 
-    /// Checks that a task ran as the test had asked, and that a merge got its source's present results and nothing else.
+    /// Checks that a task ran as the test had asked, and that a merge got its source's present results. Only one that
+    /// needs the source's success also gets those that a failed rerun has superseded.
     fn check_run(&self, run: &Run, job: &Job) {
         let task = &job.tasks[run.stamp.index as usize];
         assert_eq!(run.stamp.parameters, task.parameters, "{run:#?}");
         assert_eq!(run.stamp.code, job.submission.code, "{run:#?}");
 
-        let Some(source) = job.source() else {
+        let Work::Merge {
+            source,
+            needs_success,
+            ..
+        } = job.submission.work
+        else {
             return;
         };
         let source = &self.model.jobs[&source];
-        assert_eq!(run.read, source.result_files(), "{run:#?}");
+        let expected = if needs_success {
+            source.last_succeeded_files()
+        } else {
+            source.result_files()
+        };
+        assert_eq!(run.read, expected, "{run:#?}");
         if source.sweep().is_some() {
             check_table(run.rows.as_deref().unwrap(), source);
         }
@@ -229,7 +240,9 @@ impl Trial {
         if is_labelled {
             let source = &self.model.jobs[&job.source().unwrap()];
             let result = job.tasks[0].result().unwrap();
-            let has_cause = source.changed_at > result.found_at || source.is_labelled;
+            let has_cause = source.changed_at > result.found_at
+                || source.is_labelled
+                || self.model.is_stale(job);
             assert!(has_cause, "job {id} isn't out of date: {shown}");
             assert_eq!(shown["out_of_date"]["tasks"], 1, "{shown}");
         } else {

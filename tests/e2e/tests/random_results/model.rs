@@ -30,6 +30,8 @@ pub enum Work {
     /// A task that waits for another job, and reads all its results.
     Merge {
         source: u64,
+        /// Whether it waits for the source's success, and not just for its end.
+        needs_success: bool,
         parameters: Parameters,
     },
 }
@@ -198,6 +200,18 @@ impl Job {
     pub fn result_files(&self) -> Files {
         let files = self.files(Listing::Results).into_iter();
         files.map(|(path, file)| (path, file.content)).collect()
+    }
+
+    /// The files of the last success of each task, superseded or not, laid out as in a `job:` input.
+    pub fn last_succeeded_files(&self) -> Files {
+        let mut files = Files::new();
+        for (index, task) in (0..).zip(&self.tasks) {
+            let success = task.attempts.iter().rfind(|one| one.revision.is_some());
+            for (path, content) in success.iter().flat_map(|attempt| &attempt.files) {
+                files.insert(self.place(index, path), content.clone());
+            }
+        }
+        files
     }
 
     /// The files of a listing, by their paths in a fetched directory.

@@ -9,7 +9,7 @@ use worker_core::outputs::parts;
 
 use super::{
     MAX_REQUESTS, ResolvedInput, Stage, StageFailure, cache::Claim, connections::Allowance,
-    download::Head, object::ObjectUrl, web,
+    download::Head, object::ObjectUrl, replaced::JobOutput, web,
 };
 use crate::stage::progress;
 
@@ -57,7 +57,7 @@ impl Stage {
 
         let downloads = self.allowance(owner);
         stream::iter(objects.into_iter().flatten())
-            .map(|wanted| self.bring(gate, directory, wanted, &downloads))
+            .map(|wanted| self.bring(gate, directory, wanted, &downloads, grid_prefix))
             .buffer_unordered(MAX_REQUESTS)
             .try_collect()
             .await
@@ -79,8 +79,18 @@ impl Stage {
         let job = if is_prefix { None } else { input.job };
         let stage = self.for_object(Use::Read, &url, job, grid_prefix)?;
         if !is_prefix {
-            let request = InputRequest::new(Source::Object(url, input.etag, stage), input.path)?;
-            return Ok(vec![request]);
+            let source = match (job, input.etag) {
+                (Some(job), Some(etag)) => {
+                    let output = JobOutput {
+                        job,
+                        object: url,
+                        etag,
+                    };
+                    Source::Output(output, stage)
+                }
+                (_, etag) => Source::Object(url, etag, stage),
+            };
+            return Ok(vec![InputRequest::new(source, input.path)?]);
         }
 
         let mut found = Vec::new();
@@ -113,11 +123,12 @@ impl Stage {
         directory: &Path,
         wanted: InputRequest,
         downloads: &Allowance,
+        grid_prefix: &str,
     ) -> Result<(), StageFailure> {
         let InputRequest { source, path } = wanted;
         let url = source.name();
         let (claim, cached) = loop {
-            let (claim, cached) = self.fetch_source(&source, downloads).await?;
+            let (claim, cached) = self.fetch_source(&source, downloads, grid_prefix).await?;
             if gate.is_open() {
                 break (claim, cached);
             }
@@ -158,9 +169,11 @@ impl Stage {
         &'a self,
         source: &'a Source,
         downloads: &Allowance,
+        grid_prefix: &str,
     ) -> Result<(Claim<'a>, PathBuf), StageFailure> {
         match source {
             Source::Object(object, etag, stage) => stage.fetch(object, etag.as_deref()).await,
+            Source::Output(output, stage) => stage.fetch_output(output, grid_prefix).await,
             Source::Listed(object, head) => self.fetch_listed(object, None, head.clone()).await,
             Source::Web(source) => self.fetch_from_web(source, downloads).await,
         }
@@ -175,6 +188,8 @@ struct InputRequest {
 enum Source {
     /// An S3 object, with its ETag if the version is pinned, and the stage that may read it.
     Object(ObjectUrl, Option<String>, Stage),
+    /// Another job's output, and the stage that may read it.
+    Output(JobOutput, Stage),
     /// An object found below a prefix.
     Listed(ObjectUrl, Option<Head>),
     Web(String),
@@ -184,6 +199,7 @@ impl Source {
     fn name(&self) -> String {
         match self {
             Self::Object(object, ..) | Self::Listed(object, _) => object.to_string(),
+            Self::Output(output, _) => output.object.to_string(),
             Self::Web(source) => web::name(source),
         }
     }

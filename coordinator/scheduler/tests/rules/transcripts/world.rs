@@ -436,9 +436,14 @@ impl World {
             "outputs" => render::published(state.published(job, ordinal.unwrap_or(0))),
             "result" => {
                 let ordinal = ordinal.unwrap_or(0);
-                let outputs = match line.number("revision") {
-                    Some(revision) => state.outputs_of_revision(job, ordinal, revision as u32),
-                    None => state.result(job, ordinal),
+                let outputs = match (line.number("revision"), line.number("reader")) {
+                    (Some(revision), _) => state.outputs_of_revision(job, ordinal, revision as u32),
+                    (None, Some(reader)) => {
+                        let reader = state.reader(reader, job).unwrap();
+                        let granted_ms = EPOCH_MS + self.time_ms as i64 + self.ahead_ms;
+                        state.outputs_for_reader(job, ordinal, reader, granted_ms)
+                    }
+                    (None, None) => state.result(job, ordinal),
                 };
                 let is_superseded = outputs.as_ref().is_some_and(|one| one.is_superseded);
                 let mark = if is_superseded { " superseded" } else { "" };

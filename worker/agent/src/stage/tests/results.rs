@@ -160,6 +160,60 @@ async fn an_object_is_copied_before_a_later_attempt_of_its_task_overwrites_it() 
 }
 
 #[tokio::test]
+async fn an_input_that_a_rerun_overwrites_comes_from_its_copy_or_gets_another_attempt() {
+    let grid = Grid::start().await;
+    let own = ResolvedOutput {
+        prefix: "s3://dev/ann/".into(),
+        to_grid: false,
+        ..results(7)
+    };
+    let outputs = [results(7), own];
+    let ann = stage_of(&grid, "ann");
+    let publish = async |labels: UploadLabels, content: &str| {
+        grid.leave("res/a", content);
+        let earlier = EarlierUploads::default();
+        let manifest = ann
+            .stage_out(&grid.directory(), 0, &outputs, earlier, &labels, PREFIX)
+            .await
+            .unwrap();
+
+        let attempt = LaterAttempt {
+            labels,
+            results_prefix: Some(format!("{PREFIX}results/ann/c/7/")),
+            failed_prefix: format!("{PREFIX}failed/ann/c/7/"),
+            grid_prefix: PREFIX.into(),
+        };
+        ann.keep_superseded(&attempt, &manifest, ready(Ok(None)))
+            .await
+            .unwrap();
+        ann.publish(&manifest, &attempt.labels, PREFIX)
+            .await
+            .unwrap()
+    };
+    let etags = publish(labels(1), "old").await;
+    publish(labels(2), "new").await;
+
+    let stage_in = async |source: String, etag: &str| {
+        let inputs = [ResolvedInput {
+            source,
+            path: "in".into(),
+            etag: Some(etag.to_owned()),
+            job: Some(7),
+        }];
+        ann.stage_in(&grid.directory(), &inputs, PREFIX, "ann")
+            .await
+    };
+    let result = results(7).prefix + "res/a";
+    stage_in(result, &etags[0]).await.unwrap();
+    let content = fs::read_to_string(grid.directory().join("in")).unwrap();
+    assert_eq!(content, "old");
+
+    let with_destination = "s3://dev/ann/a".to_owned();
+    let failure = stage_in(with_destination, &etags[1]).await.unwrap_err();
+    assert!(failure.retryable, "{failure}");
+}
+
+#[tokio::test]
 async fn an_outage_delays_a_later_attempt_and_never_lets_it_overwrite_without_a_copy() {
     let directory = tempfile::tempdir().unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
