@@ -17,10 +17,16 @@ use cli_base::{
         pairs::{self, Variable},
         resources,
     },
-    tracking::targets::Targets,
+    tracking::targets::{SelectedJobs, Targets},
     view::some,
 };
-use proto::v1::{IndexRange, Job, JobChange, JobState, Resources, RetryJobRequest, TaskState};
+use proto::{
+    limits::DEPENDENTS_LOOKED_AT,
+    v1::{
+        DependentsCheck, IndexRange, Job, JobChange, JobState, Resources, RetryJobRequest,
+        TaskState, dependents_check::Selection,
+    },
+};
 use submission::{
     change::{self, NewProject},
     image,
@@ -128,6 +134,30 @@ impl Args {
         })
     }
 
+    /// The check of the dependents that goes with the first retry, and that for each later one.
+    ///
+    /// Jobs that are named are checked all at once. Those that filters select are refused one by one, and a dependent may
+    /// wait for several of them.
+    fn checks(&self, chosen: &SelectedJobs) -> (Option<DependentsCheck>, Option<DependentsCheck>) {
+        let Some(scope) = self.dependents else {
+            return (None, None);
+        };
+        let is_one_by_one = chosen.by_filter || chosen.jobs.len() > DEPENDENTS_LOOKED_AT;
+        let mut check = DependentsCheck {
+            all: scope == DependentScope::All,
+            allow_failed_dependencies: is_one_by_one,
+            later_jobs: Vec::new(),
+        };
+        if is_one_by_one {
+            return (Some(check.clone()), Some(check));
+        }
+
+        for (job_id, ranges) in chosen.jobs.iter().skip(1).cloned() {
+            check.later_jobs.push(Selection { job_id, ranges });
+        }
+        (Some(check), None)
+    }
+
     /// The request for a job that the command line names.
     fn request(&self, job_id: u64, ranges: Vec<IndexRange>, change: JobChange) -> RetryJobRequest {
         RetryJobRequest {
@@ -158,6 +188,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     chosen.shows_jobs = !args.waits();
     check_fetch(&args, &chosen.jobs, &grid).await?;
 
+    let (mut first_check, later_check) = args.checks(&chosen);
     let mut project = args.ship.as_deref().map(NewProject::new);
     let retry = async |job_id, ranges| {
         retries.retry_dependents_below(job_id).await?;
@@ -175,7 +206,10 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
             project.add_to(&mut change, &spec, &grid, context).await?;
         }
 
-        let request = args.request(job_id, ranges, change);
+        let request = RetryJobRequest {
+            check_dependents: first_check.take().or_else(|| later_check.clone()),
+            ..args.request(job_id, ranges, change)
+        };
         let job = retries.retry_named(&before, request).await?;
         if project.is_none() {
             notes::project(&before, context);

@@ -39,6 +39,7 @@ mod timers;
 
 pub use admission::WorkKind;
 pub use restore::{HighestIds, Interrupted};
+pub use retry::Rehearsal;
 pub(crate) use retry::ordinals_in;
 pub use schedules::{SLOT_AHEAD_MS, check_schedule_name};
 pub use set_aside::SET_ASIDE_REASON;

@@ -41,8 +41,8 @@ mod submission;
 mod view;
 
 pub use apply::{
-    HighestIds, Interrupted, SET_ASIDE_REASON, SLOT_AHEAD_MS, WorkKind, check_schedule_name,
-    name_of, request_of,
+    HighestIds, Interrupted, Rehearsal, SET_ASIDE_REASON, SLOT_AHEAD_MS, WorkKind,
+    check_schedule_name, name_of, request_of,
 };
 pub use explain::{AbsentWorker, Pool};
 pub use job::Tombstone;

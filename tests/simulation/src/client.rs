@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use coordinator_core::CallId;
 use proto::internal::call_request::Request;
 use proto::v1::{
-    CancelJobRequest, Cause, CreateQueueRequest, Dependency, DependencyCondition, GetJobRequest,
-    IndexRange, Input, JobChange, JobSpec, ListTasksRequest, Output, QueueSettings, QuotaSettings,
-    Resources, RetryJobRequest, RetryPolicy, RetryRule, SetHistoryRequest, SetJobRequest,
-    SetLicenseRequest, SetQueueRequest, SetQuotaRequest, SubmitJobRequest, TaskArray,
+    CancelJobRequest, Cause, CreateQueueRequest, Dependency, DependencyCondition, DependentsCheck,
+    GetJobRequest, IndexRange, Input, JobChange, JobSpec, ListTasksRequest, Output, QueueSettings,
+    QuotaSettings, Resources, RetryJobRequest, RetryPolicy, RetryRule, SetHistoryRequest,
+    SetJobRequest, SetLicenseRequest, SetQueueRequest, SetQuotaRequest, SubmitJobRequest,
+    TaskArray,
 };
 
 use crate::{
@@ -153,6 +154,10 @@ impl Client {
                 request_id: id,
                 job_id: pick(random),
                 failed_only: true,
+                check_dependents: self.operations.is_multiple_of(5).then(|| DependentsCheck {
+                    all: self.operations.is_multiple_of(10),
+                    ..DependentsCheck::default()
+                }),
                 ..RetryJobRequest::default()
             }),
         };

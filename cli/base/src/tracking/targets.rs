@@ -62,7 +62,8 @@ pub struct SelectedJobs {
     pub jobs: Vec<(u64, Vec<IndexRange>)>,
     /// Whether [`Self::change`] writes the changed jobs for programs.
     pub shows_jobs: bool,
-    by_filter: bool,
+    /// Whether filters selected the jobs. [`Self::change`] then goes on after a refusal.
+    pub by_filter: bool,
 }
 
 impl Targets {

@@ -59,16 +59,25 @@ impl<'a> Intake<'a> {
         let Some((owner, queue)) = state.whose(retry.job_id) else {
             return Ok(());
         };
-        let kind = state.kind_of_retry(retry);
 
-        check_size(context, kind, retry)?;
-        // A new spec was authorized like a submit, with the caller's login.
-        if retry.change.is_none() {
-            check_stored_rights(context, owner, retry.job_id)?;
-        }
-
-        self.admit(context, kind, owner, [queue].into())
+        check_runnable(context, retry)?;
+        self.admit(context, state.kind_of_retry(retry), owner, [queue].into())
     }
+}
+
+/// Refuses a retry whose tasks could not run.
+pub(crate) fn check_runnable(context: &Context, retry: &RetryTasks) -> Result<(), Refusal> {
+    let state = context.state();
+    let Some((owner, _)) = state.whose(retry.job_id) else {
+        return Ok(());
+    };
+
+    check_size(context, state.kind_of_retry(retry), retry)?;
+    // A new spec was authorized like a submit, with the caller's login.
+    if retry.change.is_none() {
+        check_stored_rights(context, owner, retry.job_id)?;
+    }
+    Ok(())
 }
 
 /// Refuses tasks that no pool could hold. Those that were accepted before pass if a connected worker can hold them.

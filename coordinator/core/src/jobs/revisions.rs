@@ -20,7 +20,14 @@ use crate::{
     },
     calls::CallOrigin,
     core::context::Context,
-    jobs::{admission::Intake, requests::selected, staging, stamps::stamp, submission},
+    jobs::{
+        admission::Intake,
+        dependents,
+        retry_scope::{check_input, tasks_to_retry},
+        staging,
+        stamps::stamp,
+        submission,
+    },
     refusal::{self, Code, refusal},
     workers::specs::Specs,
 };
@@ -38,6 +45,8 @@ pub(crate) fn retry(
 ) -> Result<Command, Refusal> {
     let state = context.state();
     let job_id = request.job_id;
+    // The check stays out of the stamp, because an older coordinator may relay the repeat without it.
+    let dependents_check = request.check_dependents.take();
     let stamped = RetryTasks {
         request: stamp(origin, &mut request, |request| &mut request.request_id),
         job_id,
@@ -54,18 +63,9 @@ pub(crate) fn retry(
         return Ok(repeat);
     }
 
-    if specs.takes_input(state, job_id) {
-        let message = format!("the standard input of job {job_id} is gone");
-        let hint = "run it again, with its input";
-        return Err(refusal(
-            Code::FailedPrecondition,
-            ErrorReason::InputGone,
-            message,
-            hint,
-        ));
-    }
+    check_input(state, specs, job_id)?;
 
-    let tasks = tasks_to_retry(state, &request)?;
+    let tasks = tasks_to_retry(state, job_id, &request.ranges, &request.wait_again_for)?;
     let change = match request.change {
         // The rules refuse the retry of a job in the history.
         Some(change) if state.gone(job_id).is_none() => admit(context, origin, job_id, change)?,
@@ -82,27 +82,11 @@ pub(crate) fn retry(
         ..stamped
     };
 
+    if let Some(asked) = &dependents_check {
+        dependents::check(context, specs, origin, &retry, asked)?;
+    }
     intake.admit_retry(context, &retry)?;
     Ok(Command::RetryTasks(retry))
-}
-
-/// The tasks that a retry names, or else those whose twins in the jobs of `wait_again_for` run again. Empty means all.
-fn tasks_to_retry(state: &State, request: &RetryJobRequest) -> Result<Vec<OrdinalRange>, Refusal> {
-    let job_id = request.job_id;
-    if !request.ranges.is_empty() {
-        return selected(state, job_id, &request.ranges);
-    }
-
-    match state.tasks_behind_retried_twins(job_id, &request.wait_again_for) {
-        None => Ok(Vec::new()),
-        Some(tasks) if tasks.is_empty() => Err(refusal(
-            Code::FailedPrecondition,
-            ErrorReason::NothingToRetry,
-            format!("no task of job {job_id} waits for a task that runs again"),
-            "",
-        )),
-        Some(tasks) => Ok(tasks),
-    }
 }
 
 /// Refuses a change unless the caller owns the job and could submit the changed job now. Not even an admin may change

@@ -3,7 +3,10 @@
 
 mod admission;
 mod legacy;
+mod rehearsal;
 mod waiting;
+
+pub use self::rehearsal::Rehearsal;
 
 use proto::{
     internal::RetryTasks,

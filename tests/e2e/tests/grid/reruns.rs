@@ -194,6 +194,45 @@ fn readers_get_the_earlier_result_during_a_retry_and_after_its_failure() {
 }
 
 #[test]
+fn a_dependent_that_cannot_run_again_refuses_the_whole_retry() {
+    let grid = Grid::shared();
+    let shell = shell_of(&grid, "rerun-gus");
+    let submit = "millgrid submit --wait --env CODE=3 -- sh -c 'exit $CODE'";
+    let first = shell(submit).exits(3).id();
+    let second = shell(submit).exits(3).id();
+    let merge = shell(&format!("millgrid submit --after {first},{second} -- true"))
+        .ok()
+        .id();
+    let last = shell(&format!("millgrid submit --after {merge} -- sleep 600"))
+        .ok()
+        .id();
+
+    shell(&format!("millgrid retry {first} --dependents"))
+        .exits(6)
+        .complains(&["nothing was retried", &format!("retry job {second} first")]);
+    shell(&format!(
+        "millgrid retry {first} {second} --env CODE=0 --dependents"
+    ))
+    .ok();
+    until("the last job runs", SHORT_TIMEOUT, || {
+        grid.job(last)["state"] == "running"
+    });
+
+    shell(&format!("millgrid retry {first} --dependents=all"))
+        .exits(6)
+        .complains(&[&format!("tasks of job {last} have started")]);
+    let attempts = grid.tasks(first)[0]["attempt_list"]
+        .as_array()
+        .unwrap()
+        .len();
+    assert_eq!(attempts, 2);
+    assert_eq!(grid.job(first)["state"], "succeeded");
+    assert_eq!(grid.job(merge)["state"], "succeeded");
+
+    shell(&format!("millgrid cancel {last}")).ok();
+}
+
+#[test]
 fn run_says_why_it_waits_and_show_says_what_the_task_uses() {
     let grid = Grid::shared();
     let run = "millgrid run --hold --cpus 0.1 -- sleep 100";

@@ -3,8 +3,8 @@
 use proto::{
     internal::call_request::Request,
     v1::{
-        Dependency, DependencyCondition, Destination, JobChange, JobSpec, RemoveJobRequest,
-        RetryJobRequest, TaskState,
+        Dependency, DependencyCondition, DependentsCheck, Destination, JobChange, JobSpec,
+        RemoveJobRequest, RetryJobRequest, TaskState,
     },
 };
 use scheduler::Feature;
@@ -148,6 +148,14 @@ impl Retries {
         round: &Round,
         request: RetryJobRequest,
     ) -> Result<(), Stopped> {
+        let check = DependentsCheck {
+            all: true,
+            ..DependentsCheck::default()
+        };
+        let request = RetryJobRequest {
+            check_dependents: Some(check),
+            ..request
+        };
         if !self.retry(world, round.broken, request)? {
             return Ok(());
         }

@@ -1,0 +1,31 @@
+//! Tries a series of retries on a copy of the state, so that a client learns of a refusal before it changes anything.
+
+use proto::internal::{RetryTasks, command::Command};
+
+use crate::{Rejection, State, apply::Transition};
+
+/// A copy of the state to which only retries are applied. It is never replicated.
+#[derive(Debug)]
+pub struct Rehearsal {
+    state: State,
+}
+
+impl Rehearsal {
+    /// Copies the state.
+    pub fn new(state: &State) -> Self {
+        Self {
+            state: state.clone(),
+        }
+    }
+
+    /// The state after the retries so far.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Applies a retry, or refuses it as the rules would.
+    pub fn retry(&mut self, retry: RetryTasks) -> Result<(), Rejection> {
+        let command = Command::RetryTasks(retry);
+        Transition::new(&mut self.state).obey(&command).map(drop)
+    }
+}
