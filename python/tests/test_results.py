@@ -137,19 +137,6 @@ def test_a_retry_supersedes_results_and_puts_their_readers_out_of_date(
     assert tree(tmp_path / "merged") == {"all": "newdirectory,state,row.x\n0,succeeded,1\n"}
 
 
-def test_a_running_dependent_refuses_the_whole_retry(client: millgrid.DevClient) -> None:
-    source = client.submit(["true"]).wait(60)
-    dependent = client.submit(["sh", "-c", "echo started; sleep 600"], after=source)
-    next(iter(dependent.logs(follow=True)))
-
-    try:
-        with pytest.raises(millgrid.Conflict, match="nothing was retried"):
-            source.retry(dependents="all")
-    finally:
-        dependent.cancel()
-    assert [(task.state, task.attempt) for task in source.tasks()] == [("succeeded", 1)]
-
-
 @pytest.mark.usefixtures("without_boto3")
 def test_many_results_are_listed_fetched_and_cleaned(client: millgrid.DevClient, tmp_path: Path) -> None:
     async def main() -> None:

@@ -136,8 +136,7 @@ impl Args {
 
     /// The check of the dependents that goes with the first retry, and that for each later one.
     ///
-    /// Jobs that are named are checked all at once. Those that filters select are refused one by one, and a dependent may
-    /// wait for several of them.
+    /// Jobs that are named are checked all at once. Those that filters select are refused one by one.
     fn checks(&self, chosen: &SelectedJobs) -> (Option<DependentsCheck>, Option<DependentsCheck>) {
         let Some(scope) = self.dependents else {
             return (None, None);
@@ -145,7 +144,6 @@ impl Args {
         let is_one_by_one = chosen.by_filter || chosen.jobs.len() > DEPENDENTS_LOOKED_AT;
         let mut check = DependentsCheck {
             all: scope == DependentScope::All,
-            allow_failed_dependencies: is_one_by_one,
             later_jobs: Vec::new(),
         };
         if is_one_by_one {

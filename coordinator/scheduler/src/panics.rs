@@ -250,7 +250,7 @@ impl PanicGuard {
 
 impl Rejection {
     /// The outcome of a command that was dropped because it panics. Clients don't retry its code.
-    fn dropped() -> Self {
+    pub(crate) fn dropped() -> Self {
         let message = "this request runs into a bug in the coordinators, and had no effect";
         let hint = "the same request fails again; ask the grid's operator to report the bug";
         Self::conflict(ErrorReason::Internal, message).hint(hint)

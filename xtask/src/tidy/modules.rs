@@ -29,7 +29,7 @@ const CLI_LAYERS: Layers = &[
 ];
 
 /// The structs that may have public fields: arguments and answers, not state.
-const RECORDS: [&str; 16] = [
+const RECORDS: [&str; 17] = [
     "CallOrigin",
     "Audited",
     "Build",
@@ -37,6 +37,7 @@ const RECORDS: [&str; 16] = [
     "Expression",
     "FleetDone",
     "FleetOrder",
+    "HeldRequest",
     "PoolEvaluation",
     "Metrics",
     "Parts",

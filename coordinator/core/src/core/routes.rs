@@ -215,7 +215,8 @@ calls! {
     ListTasks(asked)      Viewers Read Permission::see(asked.job_id) =>
         queries::list_tasks(context, history, &origin, &asked);
     // A worker resolves `job:N/PATH` inputs by this call, as a call of the task that has them.
-    ListOutputs(asked)    Owners Read Permission::read(asked.job_id) => queries::list_outputs(context, history, &origin, &asked);
+    ListOutputs(asked)    Owners Read Permission::read(asked.job_id) =>
+        queries::list_outputs(context, history, specs, &origin, &asked);
     // Only the leader has the workers' staging reports.
     ExplainJob(asked)     Viewers LeaderRead Permission::see(asked.job_id) =>
         out_of_date::explain(context, history, (sessions, pools.needs()), origin, asked);

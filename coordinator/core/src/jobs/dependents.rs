@@ -20,7 +20,7 @@ use crate::{
     workers::specs::Specs,
 };
 
-/// The most tasks of arrays that one check compares with their twins.
+/// A check ends once it has retried arrays of this many tasks that depend on others task by task.
 const MAX_COMPARED_TASKS: u64 = 4 * COMPARED_TWINS;
 
 /// Refuses the retry `first` if one of those that are to follow it would be refused.
@@ -64,9 +64,8 @@ pub(crate) fn check(
             continue;
         };
 
-        let is_allowed =
-            asked.allow_failed_dependencies && has_reason(&refusal, ErrorReason::Dependency);
-        if !is_allowed {
+        // Failed jobs may be retried one by one, and only the last retry can revive a job that waits for all of them.
+        if !has_reason(&refusal, ErrorReason::Dependency) {
             return Err(for_whole_series(refusal, id));
         }
     }
@@ -112,6 +111,11 @@ impl Series<'_> {
         let rights = Rights::of(state, &self.origin.caller);
         rights.check(&Permission::change(id), |job| state.whose(job))?;
 
+        if state.waits_by_task(id) {
+            let array = state.ranges(id).unwrap_or_default();
+            self.compared_tasks += array.iter().map(IndexRange::count).sum::<u64>();
+        }
+
         let was_rerun = waits_again && found_tasks(self.rerun(id))?;
         match named_ranges {
             Some(ranges) if was_rerun => found_tasks(self.retry_named(id, ranges)).map(drop),
@@ -124,12 +128,8 @@ impl Series<'_> {
     /// Reruns the tasks of a job that waited for the retried jobs.
     fn rerun(&mut self, id: u64) -> Result<(), Refusal> {
         let state = self.rehearsal.state();
-        let wait_again_for: Vec<u64> = self.retried.iter().copied().collect();
-        if state.waits_by_task(id) {
-            let array = state.ranges(id).unwrap_or_default();
-            let tasks: u64 = array.iter().map(IndexRange::count).sum();
-            self.compared_tasks += tasks.min(COMPARED_TWINS);
-        }
+        let mut wait_again_for = state.dependencies(id);
+        wait_again_for.retain(|job| self.retried.contains(job));
 
         let retry = RetryTasks {
             job_id: id,

@@ -23,6 +23,7 @@ use crate::{
     pools::{self, Needs},
     refusal::{self, invalid},
     workers::sessions::Sessions,
+    workers::specs::Specs,
 };
 
 pub(crate) fn get_queue(
@@ -508,6 +509,7 @@ pub(crate) fn list_tasks(
 pub(crate) fn list_outputs(
     context: &Context,
     history: &History,
+    specs: &mut Specs,
     origin: &CallOrigin,
     request: &v1::ListOutputsRequest,
 ) -> Result<Response, Refusal> {
@@ -517,7 +519,7 @@ pub(crate) fn list_outputs(
     let selection = select(request.job_id, ranges, &request.ranges)?;
     let from = page_start(&request.page_token)?.unwrap_or(0);
     let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
-    let staging = staging_reader(context.state(), origin, request.job_id);
+    let staging = staging_reader(context.state(), specs, origin, request.job_id);
     let states: &[v1::TaskState] = match request.revision {
         Some(revision) => {
             check_revision(state, request.job_id, revision)?;
@@ -559,14 +561,23 @@ pub(crate) fn list_outputs(
     Ok(Response::ListOutputs(page))
 }
 
-/// The reader and the time of its grant, if a worker makes this call to stage a task's inputs from `source`. A command that
-/// is running gets only results, like any other client.
-fn staging_reader(state: &State, origin: &CallOrigin, source: u64) -> Option<(Reader, i64)> {
+/// The reader and the time of its grant, if this call is for a task with inputs from `source` whose start isn't reported
+/// yet. All other callers get only results.
+fn staging_reader(
+    state: &State,
+    specs: &mut Specs,
+    origin: &CallOrigin,
+    source: u64,
+) -> Option<(Reader, i64)> {
     if !state.has(Feature::ReadableSuperseded) {
         return None;
     }
 
     let task = origin.parent?;
+    if !specs.reads_from(state, task.job_id, source) {
+        return None;
+    }
+
     let ordinal = proto::ranges::ordinal_of(state.ranges(task.job_id)?, task.index)?;
     let granted_ms = state.staging_granted_ms(task.job_id, ordinal)?;
     Some((state.reader(task.job_id, source)?, granted_ms))

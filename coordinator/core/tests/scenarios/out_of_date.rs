@@ -272,6 +272,16 @@ fn a_task_that_gets_a_superseded_result_is_out_of_date_even_if_the_rerun_fails()
 }
 
 #[test]
+fn a_task_without_such_an_input_gets_no_superseded_result() {
+    let mut flow = Flow::new();
+    flow.run(1, &[]);
+    flow.retry(1, 1);
+
+    flow.submit(&[]);
+    assert_eq!(flow.listed_for(2, 0, 1), [1]);
+}
+
+#[test]
 fn a_result_that_came_late_puts_only_its_readers_out_of_date() {
     let mut flow = Flow::new();
     flow.submit(&[]);

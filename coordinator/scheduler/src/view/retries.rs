@@ -43,6 +43,12 @@ impl State {
         (dependents != Dependents::default()).then_some(dependents)
     }
 
+    /// The jobs that a job depends on.
+    pub fn dependencies(&self, id: u64) -> Vec<u64> {
+        let edges = self.jobs.get(id).map(Job::after).unwrap_or_default();
+        edges.iter().map(|edge| edge.job).collect()
+    }
+
     /// The tasks of an array whose twins in the `retried` jobs run again, or have run again since the task did.
     ///
     /// `None` if all its tasks are affected, because it waits for one of those jobs as a whole or is sequential, and if it

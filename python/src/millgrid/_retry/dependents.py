@@ -58,13 +58,8 @@ class Retries:
         """Retries a job and the dependents in scope, and warns of the others.
 
         Raises:
-            Refused: The job's retry was refused, or that of a dependent would be; nothing has changed then. Only a
-                dependent that changes meanwhile can be refused later, which raises unless it is for its state.
+            Refused: The job's retry was refused, or that of a dependent for another reason than its state.
         """
-        if self._scope is not Scope.NONE:
-            # A program retries failed jobs one by one, and only the last retry can revive a job that waits for all.
-            check = jobs.DependentsCheck(all=self._scope is Scope.ALL, allow_failed_dependencies=True)
-            request.check_dependents.CopyFrom(check)
         self._send(before, request)
 
         refusals = []

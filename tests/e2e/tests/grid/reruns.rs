@@ -207,11 +207,12 @@ fn a_dependent_that_cannot_run_again_refuses_the_whole_retry() {
         .ok()
         .id();
 
-    shell(&format!("millgrid retry {first} --dependents"))
+    // A dependent that also waits for another failed job is no obstacle, or neither job could be retried first.
+    shell(&format!("millgrid retry {first} --env CODE=0 --dependents"))
         .exits(6)
-        .complains(&["nothing was retried", &format!("retry job {second} first")]);
+        .complains(&[&format!("retry job {second} first")]);
     shell(&format!(
-        "millgrid retry {first} {second} --env CODE=0 --dependents"
+        "millgrid retry {second} --env CODE=0 --dependents"
     ))
     .ok();
     until("the last job runs", SHORT_TIMEOUT, || {
