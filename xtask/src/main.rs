@@ -221,7 +221,7 @@ mod tests {
             [Profile::Dist; 3]
         );
         assert_eq!(
-            ["install", "bench", "prove", "test --release"].map(profile),
+            ["install", "bench", "prove", "test --release --only ui"].map(profile),
             [Profile::Release; 4]
         );
         assert_eq!(
