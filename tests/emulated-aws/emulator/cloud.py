@@ -23,6 +23,7 @@ from .optional_services import GlobalAccelerator, GuardDuty, SecurityHub, StepFu
 from .permissions import Permissions
 from .prices import PriceList
 from .quotas import Quotas
+from .repeats import Repeats
 from .restrictions import Restrictions
 from .server import Server
 from .shell import repeat
@@ -65,6 +66,7 @@ class Cloud:
         self.changes: collections.Counter[str] = collections.Counter()
         #: Whether an instance has a route to a service.
         self.reaches: Callable[[Instance, str], bool] = lambda *_: True
+        self._repeats = Repeats(self._make_call)
         #: Returns a boto3 client with an administrator's rights.
         self.client: Callable[[str], Any] = Clients(self.answer)
         self._servers = {"api": Server(("127.0.0.1", PORT), self.answer)}
@@ -92,6 +94,9 @@ class Cloud:
         return {"AWS_ENDPOINT_URL": URL, "AWS_EC2_METADATA_DISABLED": "false", **metadata}
 
     def answer(self, request: Request) -> Response:
+        return self._repeats.answer(request)
+
+    def _make_call(self, request: Request) -> Response:
         call = Call(request)
         call.instance = next((one for one in list(self.instances.values()) if one.access_key == call.access_key), None)
         if call.service == "s3":
