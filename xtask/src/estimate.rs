@@ -4,7 +4,7 @@ use std::{fs, thread};
 
 use crate::workspace::Workspace;
 
-/// The minutes that the parts of a command take on two cores; `CONTRIBUTING.md` has the measurements.
+/// The minutes that the parts of a command take on two cores; `README.md` has the measured totals.
 pub struct Estimate {
     /// The command's largest dependency. If it is compiled, the others probably are.
     largest_dependency: &'static str,
@@ -16,20 +16,20 @@ pub struct Estimate {
 /// `cargo xtask demo`.
 pub const DEMO: Estimate = Estimate {
     largest_dependency: "aws_sdk_s3",
-    dependencies: 6,
-    members: 3,
+    dependencies: 3,
+    members: 1,
     run: 1,
 };
 /// `cargo xtask test`.
 pub const TEST: Estimate = Estimate {
     largest_dependency: "aws_sdk_ec2",
-    dependencies: 18,
-    members: 20,
-    run: 44,
+    dependencies: 13,
+    members: 10,
+    run: 31,
 };
 /// `cargo xtask test --quick`.
 pub const QUICK: Estimate = Estimate {
-    members: 14,
+    members: 8,
     run: 2,
     ..TEST
 };
