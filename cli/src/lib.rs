@@ -6,6 +6,8 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 // These macros panic at a closed pipe; `output::line` and `terminal::tell!` don't.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+// Some items serve only the feature `aws` and its tests.
+#![cfg_attr(not(feature = "aws"), allow(dead_code))]
 
 mod commands;
 mod dashboard;
