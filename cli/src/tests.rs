@@ -38,7 +38,7 @@ fn every_example_of_every_help_is_understood() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "aws", target_os = "linux"))]
 fn the_help_of_every_verb_begins_with_examples() {
     for verb in Cli::command()
         .get_subcommands()
