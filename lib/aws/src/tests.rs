@@ -161,6 +161,7 @@ fn home_with(files: &[(&str, &str)]) -> tempfile::TempDir {
 }
 
 #[test]
+#[cfg(feature = "aws")]
 fn profiles_with_a_process_single_sign_on_or_a_login_have_credentials() {
     let (portal, _) = serve(|_| {
         let body = r#"{"roleCredentials":

@@ -71,6 +71,7 @@ fn the_history_has_a_pause_and_the_newest_rules_unless_something_else_is_said() 
 }
 
 #[test]
+#[cfg(feature = "aws")]
 fn events_go_to_the_region_of_their_bus_and_never_in_the_clear() {
     assert!(!check(GOOD, &[]).unwrap().sends_ends());
     let config = check(
