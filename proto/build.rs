@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, env, error::Error, fs, path::Path
 
 use prost_types::{FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 
-const FILES: [&str; 23] = [
+const FILES: [&str; 24] = [
     "millgrid/v1/spec.proto",
     "millgrid/v1/exec.proto",
     "millgrid/v1/streams.proto",
@@ -27,6 +27,7 @@ const FILES: [&str; 23] = [
     "millgrid/internal/v1/command.proto",
     "millgrid/internal/v1/relay.proto",
     "millgrid/internal/v1/peer.proto",
+    "millgrid/internal/v1/snapshot_tasks.proto",
     "millgrid/internal/v1/snapshot.proto",
     "millgrid/internal/v1/history.proto",
 ];

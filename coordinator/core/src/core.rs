@@ -432,7 +432,7 @@ impl Core {
             self.logs.wake(events);
             self.inputs.end(&mut self.context, events);
             self.progress.forget(self.context.state(), events);
-            self.planning.state_changed();
+            self.planning.note_events(self.context.state(), events);
         }
     }
 
@@ -565,6 +565,8 @@ impl Core {
         self.logs.ask_again(resume.session);
 
         let state = self.context.state();
+        self.planning.session_resumed(state, resume.session);
+
         let batch = InstructionBatch::for_resumed_session(state, &resume);
         let index = state.applied_index();
         self.instruct(resume.session, index, &batch);
@@ -835,11 +837,16 @@ impl Core {
 
     fn plan(&mut self) {
         if self.sessions.take_newly_eligible() {
-            self.planning.worker_became_eligible();
+            self.planning.state_changed();
         }
+
+        // Hints are part of no entry.
+        let no_index = 0;
+        for (session, changes) in self.planning.take_hint_changes(&self.context) {
+            self.instruct(session, no_index, &InstructionBatch::of_hints(changes));
+        }
+
         self.guard_planning(Planning::plan);
-        self.planning
-            .send_recalls(&mut self.context, &self.sessions);
     }
 
     /// Runs a step of the planner of grants, and handles its panic.

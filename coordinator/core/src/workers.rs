@@ -6,7 +6,6 @@ pub(crate) mod locality;
 mod old_outputs;
 pub(crate) mod planner_guard;
 pub(crate) mod planning;
-pub(crate) mod recalls;
 pub(crate) mod reports;
 pub(crate) mod sessions;
 pub(crate) mod specs;

@@ -48,8 +48,8 @@ pub use explain::{AbsentWorker, Pool};
 pub use job::Tombstone;
 pub use panics::{Panic, PanicGuard};
 pub use plan::{
-    Cursor, Deferred, Demand, GangDemand, Holders, Locality, Offer, Plan, Purchase, Recall, Supply,
-    WantedLaunch, plan, plan_near, plan_with,
+    Cursor, Deferred, Demand, GangDemand, HintChanges, Hints, Holders, Locality, NewHint, Offer,
+    Plan, Purchase, Supply, WantedLaunch, plan, plan_near, plan_with,
 };
 pub use proto::limits;
 pub use resources::pools::{GroupTerms, Launch, MachineView, PoolTerms, Shortage};

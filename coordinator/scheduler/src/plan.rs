@@ -7,14 +7,15 @@
 //! queue's first job that fits nowhere gets a reservation (module `reservations`).
 
 mod ahead;
+mod dependents;
 mod gangs;
 mod grants;
+mod hints;
 mod lanes;
 mod launches;
 mod locality;
 mod machines;
 mod packing;
-mod parked;
 mod preempt;
 mod publications;
 mod purchase;
@@ -34,11 +35,11 @@ use proto::internal::{
     GrantGang, GrantRun, OpenSession, Preempt, assign_publications::Assignment, command::Command,
 };
 
+pub use self::hints::{HintChanges, Hints, NewHint};
 pub(crate) use self::lanes::rank_of;
 pub use self::launches::{GangDemand, Offer, WantedLaunch};
 pub use self::locality::{Holders, Locality};
 pub use self::machines::{Deferred, Demand};
-pub use self::parked::Recall;
 pub(crate) use self::preempt::{Claimant, Forecast};
 pub use self::purchase::{Purchase, Supply};
 pub(crate) use self::reservations::{Barrier, Barriers};
@@ -83,8 +84,6 @@ pub struct Plan {
     pub reservations: Vec<Command>,
     /// Evictions, and claims to release. To be proposed after the grants, unless it is empty.
     pub preempt: Preempt,
-    /// Parked tasks that their workers are to return. They are sent, not proposed; complete only if `finished`.
-    pub recalls: Vec<Recall>,
     /// The log time at which a plan for the same state may differ, because a protection or a wait has ended.
     pub wake_ms: Option<u64>,
     /// The position at which an unfinished plan is resumed.
@@ -99,17 +98,20 @@ pub fn plan(state: &State, heard: &BTreeSet<u64>, cursor: &Cursor, budget: usize
     plan_with(state, heard, &[], cursor, budget)
 }
 
-/// Like [`plan`], and prefers, among the workers that have room for a task, those that hold its inputs.
+/// Like [`plan`], and uses what workers have fetched. Among the workers that have room for a task, it prefers those that
+/// hold its inputs, and a worker gets the tasks that were hinted to it.
 pub fn plan_near<'s>(
     state: &'s State,
     heard: &BTreeSet<u64>,
-    locality: &'s mut dyn Locality,
+    locality: Option<&'s mut dyn Locality>,
+    hints: &'s Hints,
     cursor: &Cursor,
     budget: usize,
 ) -> Plan {
     let heard = relevant_sessions(state, heard);
     let mut planner = Planner::new(state, heard, budget);
-    planner.locality = Some(locality);
+    planner.locality = locality;
+    planner.hints = hints;
     planner.run(heard, &[], cursor)
 }
 
@@ -131,7 +133,7 @@ pub fn plan_with(
     Planner::new(state, heard, budget).run(heard, &joining, cursor)
 }
 
-/// The sessions that a plan must look at: none while nothing waits or is parked, and no capacity is reserved or claimed.
+/// The sessions that a plan must look at: none while nothing waits, and no capacity is reserved or claimed.
 /// Otherwise each of thousands of workers that reconnect after a failover would cause a look at all the others.
 fn relevant_sessions<'h>(state: &State, heard: &'h BTreeSet<u64>) -> &'h BTreeSet<u64> {
     static NONE: BTreeSet<u64> = BTreeSet::new();
@@ -140,11 +142,7 @@ fn relevant_sessions<'h>(state: &State, heard: &'h BTreeSet<u64>) -> &'h BTreeSe
     let nothing_waits =
         indexes.ready.is_empty() && indexes.grown.is_empty() && indexes.orphans.is_empty();
     let is_settled = nothing_waits && state.reservations().is_empty() && !has_claims(state);
-    if is_settled && !state.may_have_parked_tasks() {
-        &NONE
-    } else {
-        heard
-    }
+    if is_settled { &NONE } else { heard }
 }
 
 fn has_claims(state: &State) -> bool {
@@ -160,6 +158,7 @@ struct Planner<'s> {
     /// The workers, in the order of their sessions. A worker's *position* is its index here.
     workers: Vec<Worker<'s>>,
     locality: Option<&'s mut dyn Locality>,
+    hints: &'s Hints,
     /// The total capacity of all workers.
     capacity: Shape,
     /// Each queue's load including this plan's grants, and its recent usage.
@@ -205,10 +204,11 @@ impl<'s> Planner<'s> {
             .map(|(name, queue)| (&**name, QueueUsage::of(state, queue)))
             .collect();
 
-        Self {
+        let mut planner = Self {
             state,
             workers,
             locality: None,
+            hints: Hints::none(),
             capacity,
             queue_usage,
             owner_loads: BTreeMap::new(),
@@ -222,7 +222,9 @@ impl<'s> Planner<'s> {
             steps_left: budget,
             tasks_left: limits::GRANTS_IN_AN_ENTRY,
             grants: Vec::new(),
-        }
+        };
+        planner.keep_room_for_dependents();
+        planner
     }
 
     /// A planner that answers questions, with all workers that aren't silent.
@@ -258,11 +260,8 @@ impl<'s> Planner<'s> {
         let mut next_cursor = stopped_at.unwrap_or_default();
         next_cursor.search_from_ms = cursor.search_from_ms;
 
-        let mut recalls = Vec::new();
         if finished {
-            let parking = self.survey_parking();
-            recalls = self.recall_parked(&parking);
-            self.grant_ahead(&parking);
+            self.grant_ahead();
 
             if let Some(until_ms) = self.preempting.pause_until_ms(self.state.time_ms) {
                 next_cursor.search_from_ms = until_ms;
@@ -279,7 +278,6 @@ impl<'s> Planner<'s> {
             gangs: self.gangs.grants,
             grants: self.grants,
             publications,
-            recalls,
             finished,
             cursor: next_cursor,
             preempt: self.preempting.command,

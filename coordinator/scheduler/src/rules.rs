@@ -153,8 +153,10 @@ pub enum Feature {
     /// Inputs may be a job's table of rows or a task's own local files, and the label `task_inputs` of a session follows
     /// the release of its agent. A reused task names the index whose outputs it took.
     TaskInputs,
-    /// Staged tasks wait on their workers until they are recalled, and a lease's age counts from when it gets capacity.
+    /// A lease's age counts from when it gets capacity, and a cancel of unstarted tasks stops those that 0.4.0 has parked.
     Parking,
+    /// The exit of a successful process frees its capacity and ends its charge, while its outputs are uploaded.
+    Exits,
     /// Tasks are evicted from machines that keep a shared limit from allowing the claimant's.
     SharedLimitPreemption,
     /// A `job:` input may get a superseded result, and that result records how its task's rerun has ended.
@@ -216,7 +218,7 @@ impl Feature {
             | Self::TaskInputs
             | Self::Parking
             | Self::OwnExitCodes => 10,
-            Self::SharedLimitPreemption | Self::ReadableSuperseded => 11,
+            Self::Exits | Self::SharedLimitPreemption | Self::ReadableSuperseded => 11,
         }
     }
 }

@@ -340,7 +340,7 @@ fn spec(id: &str, jobs: &[u64], random: &mut Random) -> JobSpec {
     spec
 }
 
-/// Turns a job into a staged array, with so much scratch space that it limits what a worker can prepare ahead.
+/// Turns a job into a staged array, with so much scratch space that it limits how many uploads can trail.
 pub(crate) fn sweep(spec: JobSpec, tasks: u64) -> JobSpec {
     let input = Input {
         source: "s3://dev/in".to_owned(),

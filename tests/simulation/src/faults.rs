@@ -4,7 +4,9 @@ mod reservations;
 mod spending;
 
 use bytes::Bytes;
-use proto::internal::{Caller, Command, FireSchedule, NoteSilence, WorkerReport, command};
+use proto::internal::{
+    Caller, Command, FireSchedule, GrantRun, NoteSilence, OrdinalRange, WorkerReport, command,
+};
 use proto::v1::{AttemptKey, Report, ReportItem, Role, RunTrigger};
 use scheduler::{Instruction, State};
 
@@ -250,6 +252,9 @@ pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Optio
                 let favoured = state.sessions().map(|session| session.id).next();
                 grant.runs.retain(|run| Some(run.session) == favoured);
             }
+            Some(command::Command::GrantTasks(grant)) if plant == Plant::Parking => {
+                park_next_tasks(&mut grant.runs, state);
+            }
             // The expiry is replaced by a repeat of the note of silence, which changes nothing.
             Some(command::Command::ExpireSession(expire)) if plant == Plant::SessionsOutlive => {
                 let note = NoteSilence {
@@ -292,6 +297,21 @@ pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Optio
     entry.commands.extend(repeats);
     spending::tamper(plant, &mut entry, state);
     Some(proto::entry::encode(&entry))
+}
+
+/// Follows each grant of staged tasks by one of the next task, ahead of need.
+fn park_next_tasks(runs: &mut Vec<GrantRun>, state: &State) {
+    let staged = runs.iter().filter(|run| state.parks(run.job_id));
+    let parked = Vec::from_iter(staged.map(|run| {
+        GrantRun {
+            tasks: run
+                .tasks
+                .map(|tasks| OrdinalRange::run(tasks.first + tasks.count, 1)),
+            ahead: true,
+            ..*run
+        }
+    }));
+    runs.extend(parked);
 }
 
 /// Rewrites a stale report as if the session that now holds the task had sent it.

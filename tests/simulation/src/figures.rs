@@ -73,6 +73,10 @@ pub struct Figures {
     pub waited_again: u64,
     /// Ends that were sent after their job had been retried or removed.
     pub sent_after_change: u64,
+    /// Attempts that gave up their slot while they uploaded.
+    pub exits: u64,
+    /// Attempts whose files were prefetched.
+    pub used_hints: u64,
     /// Changes of leader.
     pub leaders: u64,
 }
@@ -115,6 +119,8 @@ impl AddAssign for Figures {
         self.revised += other.revised;
         self.waited_again += other.waited_again;
         self.sent_after_change += other.sent_after_change;
+        self.exits += other.exits;
+        self.used_hints += other.used_hints;
         self.leaders += other.leaders;
     }
 }
@@ -135,7 +141,7 @@ impl fmt::Display for Figures {
              replaced; {} jobs removed, {} requeues, {} events sent; {} multi-node grants, {} evictions, {} slots \
              run, {} launches, {} nested jobs; {} exempt grants, {} budgets reset; {} machines displaced, \
              {} allowances used up, {} budget stops, {} cost limits reached; {} revised attempts, {} waited again, \
-             {} sent after a change; {} leaders",
+             {} sent after a change; {} slots freed early, {} hints used; {} leaders",
             self.seeds,
             self.simulated_ms as f64 / 60_000.0,
             self.faults.len(),
@@ -172,6 +178,8 @@ impl fmt::Display for Figures {
             self.revised,
             self.waited_again,
             self.sent_after_change,
+            self.exits,
+            self.used_hints,
             self.leaders,
         )
     }

@@ -45,9 +45,6 @@ pub fn run(seed: u64, plant: Option<Plant>) -> Run {
     if plant.is_some_and(Plant::needs_shared_grid) {
         return play(Scenario::SharedGrid, seed, 0, plant);
     }
-    if plant == Some(Plant::RecallsLost) {
-        return play(Scenario::Parking, seed, 0, plant);
-    }
     World::new(seed, plant).run()
 }
 

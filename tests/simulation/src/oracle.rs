@@ -13,6 +13,7 @@ mod gangs;
 pub(crate) mod outbox;
 mod overruns;
 mod schedules;
+mod starts;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -82,6 +83,7 @@ pub(crate) struct Oracle {
     fairness: Option<Fairness>,
     /// The exit code that each started process really had; absent while it runs.
     truths: BTreeMap<Key, Option<i32>>,
+    starts: starts::Starts,
     /// The nodes that have staged their inputs.
     staged: BTreeSet<Key>,
     /// The job of each slot that has had a run, by the job's name.
@@ -127,6 +129,7 @@ impl Oracle {
                 .filter(|saturation| !saturation.quick)
                 .map(Fairness::new),
             truths: BTreeMap::new(),
+            starts: starts::Starts::default(),
             staged: BTreeSet::new(),
             slots: BTreeMap::new(),
             newest_job: 0,
@@ -364,6 +367,7 @@ impl Oracle {
             }
             self.account(event, now_us);
         }
+        self.note_grants_and_exits(&accepted, &applied.events, figures);
         self.check_gangs(&applied.events, figures);
         self.check_evictions(&entry, &applied.events, figures);
         self.check_slots(now_us, &entry, &applied.events, figures);
@@ -420,7 +424,9 @@ impl Oracle {
                     .unwrap_or_default();
                 fairness.granted((*key).into(), &queue, now_us);
             }
-            Event::AttemptEnded { key, .. } | Event::AttemptReturned { key, .. } => {
+            Event::AttemptExited { key, .. }
+            | Event::AttemptEnded { key, .. }
+            | Event::AttemptReturned { key, .. } => {
                 fairness.released((*key).into(), now_us);
             }
             _ => {}

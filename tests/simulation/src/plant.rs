@@ -30,8 +30,6 @@ pub enum Plant {
     SessionsOutlive,
     /// A keeper starts at once what it was to start after another.
     KeeperHurries,
-    /// A worker never hears that a parked task is recalled.
-    RecallsLost,
     /// A keeper forgets the deadline of its session when its agent comes back.
     DeadlineForgotten,
     /// A replica that comes back has forgotten for whom it voted.
@@ -56,6 +54,8 @@ pub enum Plant {
     PatienceIgnored,
     /// A reservation has no patience, and gains none as it waits.
     PatienceLost,
+    /// As in 0.4.0, a staged task is granted before there is room, and its worker starts it when another has ended.
+    Parking,
     /// A pool replaces each machine that it has stopped.
     MachinesReplaced,
     /// Explanations come from a state that is half a minute old.

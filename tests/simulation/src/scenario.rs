@@ -1,7 +1,7 @@
 //! Scripted runs, each of which shows one promise. The invariants of the random runs hold in them too.
 
-mod parking;
 mod shared_grid;
+mod staged;
 
 use clap::ValueEnum;
 use proto::internal::call_request::Request;
@@ -36,8 +36,8 @@ pub enum Scenario {
     WrongClock,
     /// Random work of all kinds shares fixed workers and a pool, and reserved room follows its rule.
     SharedGrid,
-    /// A sweep's tasks are parked through a failover and an agent's crash, and move to a worker that becomes idle.
-    Parking,
+    /// Hinted tasks stay queued: for failovers, dependents, limits of time and failures, and workers that become idle.
+    Staged,
 }
 
 impl Scenario {
@@ -50,7 +50,7 @@ impl Scenario {
             Self::Slots => killed_leaders(world, slots),
             Self::WrongClock => wrong_clock(world),
             Self::SharedGrid => shared_grid::play(world),
-            Self::Parking => parking::play(world),
+            Self::Staged => staged::play(world),
         }
     }
 }

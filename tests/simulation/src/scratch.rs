@@ -37,9 +37,7 @@ impl Scratch {
 
     pub(crate) fn note_effect(&mut self, effect: &Effect) {
         match effect {
-            Effect::Prepare { task }
-            | Effect::PrepareAhead { task, .. }
-            | Effect::PrepareAfterCleanup { task } => {
+            Effect::Prepare { task } | Effect::PrepareAfterCleanup { task } => {
                 let is_node = task.job.spec.as_ref().is_some_and(|spec| spec.nodes > 0);
                 let directory = Directory {
                     size_gib: task.resources.scratch_gib,
@@ -50,7 +48,7 @@ impl Scratch {
                 }
             }
             Effect::StageOut { key } => self.set_in_use(key, true),
-            Effect::BreakOff { key } | Effect::Clear { key } | Effect::Discard { key, .. } => {
+            Effect::BreakOff { key } | Effect::Discard { key, .. } => {
                 self.directories.remove(key);
             }
             _ => {}

@@ -1,9 +1,12 @@
 //! One worker: the real cores of agent and keeper, with simulated processes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use coordinator_core::CallId;
-use proto::v1::{Capacity, Machine};
+use proto::v1::{Capacity, Grant, Machine};
 use worker_core::{
     Adopted, Core, Effect, Input, Key, Settings, Task,
     keeper::{self, Now, Table},
@@ -51,6 +54,10 @@ pub(crate) struct Worker {
     /// The number of processes the keeper can queue behind a running one; 0 or 1 for earlier releases.
     pub(crate) follows: usize,
     pub(crate) scratch: Scratch,
+    /// The hinted tasks whose files the agent fetches or has.
+    pub(crate) prefetches: BTreeSet<Key>,
+    /// The grants that wait until a process ends: a planted bug.
+    pub(crate) parked: Vec<Grant>,
 }
 
 /// A task's process.
@@ -94,6 +101,8 @@ impl Worker {
             processes: BTreeMap::new(),
             follows: [keeper::CHAIN, keeper::CHAIN, 1, 0][number % 4],
             scratch: Scratch::default(),
+            prefetches: BTreeSet::new(),
+            parked: Vec::new(),
         }
     }
 
@@ -134,8 +143,10 @@ impl Worker {
         self.incarnation += 1;
         self.stream = None;
         self.scratch = Scratch::default();
+        self.prefetches.clear();
+        self.parked.clear();
 
-        // The oldest release lacks this label, and so gets no parked tasks.
+        // The oldest release lacks this label.
         let task_inputs = (self.follows > 0).then_some((proto::inputs::LABEL, "on"));
         let labels = self
             .zone

@@ -7,6 +7,7 @@ mod extras;
 mod fleet;
 mod history;
 mod members;
+mod parking;
 mod script;
 mod spending;
 mod watch;

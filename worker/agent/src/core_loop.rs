@@ -15,7 +15,7 @@ mod logs;
 mod mount_labels;
 mod nodes;
 mod outputs;
-mod parked;
+mod prefetches;
 mod preparation;
 mod reclaim;
 mod spawn;
@@ -50,7 +50,7 @@ use worker_keeper::{
 use crate::{
     attempt::{
         cleanup::Sweeper, destinations::Destinations, exec::Execs, launch::Launcher,
-        prepare::Ready, record::Record, task_proxy,
+        prefetch::Prefetch, prepare::Ready, record::Record, task_proxy,
     },
     config::Config,
     container::OomKills,
@@ -69,6 +69,7 @@ use crate::{
         Stage,
         logs::{Leftover, LogUploads},
         progress::StagingTracker,
+        spare_space::SpareSpace,
     },
 };
 
@@ -128,6 +129,12 @@ struct Agent {
     /// The number of the stream on which the session was last opened.
     session_stream: Option<u64>,
     records: BTreeMap<Key, Record>,
+    /// The files of hinted tasks, by the attempts that their grants would begin.
+    prefetches: BTreeMap<Key, Prefetch>,
+    /// The number of prefetches that this agent has begun.
+    prefetch_count: u64,
+    /// The disk space that they take.
+    spare_space: SpareSpace,
     /// The directories of discarded attempts whose logs are still being uploaded.
     lingering: HashMap<Key, PathBuf>,
     /// Publications that are under way on the threads for staging.
@@ -260,7 +267,8 @@ impl Agent {
         self.replace_outdated_session();
 
         self.works.give_up(|key| self.core.is_cancelled(key));
-        let staging = self.works.lasting();
+        // A prefetch is reported once its task is granted.
+        let staging = self.works.lasting(|key| self.prefetches.contains_key(key));
         self.step(Input::Staging { staging });
     }
 

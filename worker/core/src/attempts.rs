@@ -5,14 +5,17 @@ mod bounds;
 mod checkpoints;
 mod ends;
 mod failed_files;
+mod hints;
 mod limits;
 mod nodes;
-mod parked;
 mod stops;
+mod uploads;
 
 pub(crate) use ahead::{DyingProcess, ResourceHold, Successors};
 pub use checkpoints::Checkpointing;
 pub(crate) use ends::{LogRetention, clip};
+pub(crate) use hints::Hints;
+pub(crate) use uploads::Uploads;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -25,7 +28,6 @@ use proto::v1::{
 
 use bounds::Bound;
 use limits::Limit;
-use parked::Lookahead;
 
 use crate::{
     Adopted, AttemptError, Core, Effect, Exit, Key, Task,
@@ -47,12 +49,6 @@ enum AttemptState {
     Preparing { task: Arc<Task> },
     /// Like `Preparing`, while the attempt waits for the slot of `after`.
     PreparingAhead { task: Arc<Task>, after: Key },
-    /// The attempt waits for any slot, and is prepared meanwhile; left when there is capacity, by a return or by a kill.
-    /// `prepared_ms` is the time at which the preparation succeeded. If it fails, the attempt is `Waiting` again.
-    Parked {
-        task: Arc<Task>,
-        prepared_ms: Option<u64>,
-    },
     /// A node of a multi-node job is staged, and waits for the other nodes; left by the grid's start, a return or a kill.
     Ready { task: Arc<Task> },
     /// The keeper will start the attempt when `after` has ended; left on that exit, or when another slot is free.
@@ -93,7 +89,6 @@ struct Attempt {
     known_to_keeper: bool,
     /// The attempt has a directory.
     has_directory: bool,
-    lookahead: Lookahead,
 }
 
 #[derive(Debug, Default)]
@@ -103,10 +98,6 @@ pub(crate) struct Attempts {
     waiting: VecDeque<Key>,
     /// Attempts granted ahead of a free slot, each with the time at which it is returned.
     ahead: VecDeque<Timer>,
-    /// Attempts granted ahead that wait until the grid recalls them. Only the first ones are prepared.
-    parked: VecDeque<Key>,
-    /// Attempts that have passed on their slot while they upload, and hold only their scratch space.
-    trailing: BTreeSet<Key>,
     /// Running attempts whose start is not reported yet, each with the time at which the report is due.
     young: VecDeque<Timer>,
     pub(crate) successors: Successors,
@@ -151,7 +142,6 @@ impl Attempt {
             start: None,
             known_to_keeper: false,
             has_directory: false,
-            lookahead: Lookahead::None,
             stage: AttemptState::Waiting {
                 task: Arc::new(task),
             },
@@ -161,9 +151,7 @@ impl Attempt {
     /// Whether the attempt still waits for a slot.
     fn waits(&self) -> bool {
         match self.stage {
-            AttemptState::Waiting { .. }
-            | AttemptState::PreparingAhead { .. }
-            | AttemptState::Parked { .. } => true,
+            AttemptState::Waiting { .. } | AttemptState::PreparingAhead { .. } => true,
             AttemptState::Ordered { .. } => self.kill.is_none(),
             AttemptState::Preparing { .. }
             | AttemptState::Ready { .. }
@@ -191,7 +179,6 @@ impl Attempts {
     pub(crate) fn take_unstarted(&mut self) -> Vec<Key> {
         self.waiting.clear();
         self.ahead.clear();
-        self.parked.clear();
 
         self.all
             .iter()
@@ -238,7 +225,6 @@ impl Attempts {
             start: None,
             known_to_keeper: true,
             has_directory: true,
-            lookahead: Lookahead::None,
         };
         self.all.insert(process.key, attempt);
 
@@ -271,7 +257,7 @@ impl Attempts {
 
     /// The number of attempts that are queued to start as soon as there is capacity.
     pub(crate) fn backlog(&self) -> usize {
-        self.waiting.len() + self.ahead.len() + self.parked.len()
+        self.waiting.len() + self.ahead.len()
     }
 
     /// Whether the attempt is held and still waits for a slot.
@@ -300,7 +286,6 @@ impl AttemptState {
             Self::Waiting { .. }
                 | Self::Preparing { .. }
                 | Self::PreparingAhead { .. }
-                | Self::Parked { .. }
                 | Self::Ready { .. }
                 | Self::Ordered { .. }
         )
@@ -315,7 +300,6 @@ impl AttemptState {
             Self::Waiting { .. }
             | Self::Preparing { .. }
             | Self::PreparingAhead { .. }
-            | Self::Parked { .. }
             | Self::Ready { .. }
             | Self::StagingOut { .. }
             | Self::Saving { .. }
@@ -350,15 +334,13 @@ impl Core {
         for kill in instructions.kills {
             self.kill(kill);
         }
-        for key in instructions.recalls {
-            self.recall(key.into());
-        }
         for start in instructions.starts {
             self.start_node(start);
         }
         for publish in instructions.publications {
             self.publish(publish);
         }
+        self.change_hints(instructions.dropped_hints, instructions.hints);
 
         // On a new stream, the grid grants every attempt again that this worker doesn't hold, with its spec.
         if lacks_spec {
@@ -377,7 +359,7 @@ impl Core {
         }
 
         let job = self.specs.get(key.job).ok_or(UnknownJob)?;
-        let resources = granted_resources(&grant, job);
+        let resources = granted_resources(grant.resources, job);
         let task = Task {
             key,
             index: grant.task_index,
@@ -387,9 +369,7 @@ impl Core {
         };
         self.attempts.all.insert(key, Attempt::waiting(task));
 
-        if grant.ahead && grant.parked {
-            self.attempts.parked.push_back(key);
-        } else if grant.ahead {
+        if grant.ahead {
             self.attempts.queue_ahead(key, self.now_ms);
         } else {
             self.attempts.waiting.push_back(key);
@@ -407,8 +387,6 @@ impl Core {
             self.attempts.waiting.pop_front();
         }
 
-        self.start_parked();
-
         while let Some(timeout) = self.attempts.ahead.front().copied() {
             // An overdue attempt is left to `return_overdue`.
             if timeout.is_due(self.now_ms) {
@@ -423,7 +401,6 @@ impl Core {
 
     /// Gives free capacity to a queued attempt. An attempt that no longer waits for a slot needs nothing.
     fn begin(&mut self, key: Key) -> Result<(), NoCapacity> {
-        let needs_space = self.attempts.parked.front() == Some(&key) && self.needs_space(&key);
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return Ok(());
         };
@@ -443,17 +420,24 @@ impl Core {
 
         self.slots.take(&attempt.resources);
         attempt.has_directory = true;
-        attempt.lookahead = Lookahead::None;
         attempt.stage = AttemptState::Preparing {
             task: Arc::clone(&task),
         };
+
+        self.prepare(task);
+        Ok(())
+    }
+
+    /// Has an attempt prepared that has its capacity. If it may need the disk space of earlier ones, it waits for that.
+    fn prepare(&mut self, task: Arc<Task>) {
+        let needs_space = self.disks.is_tight || self.hints.has_failed(&task.key);
+        self.end_hint(&task);
 
         if needs_space {
             self.effects.push(Effect::PrepareAfterCleanup { task });
         } else {
             self.effects.push(Effect::Prepare { task });
         }
-        Ok(())
     }
 
     /// Gives back the attempts that were granted ahead and found no slot in time.
@@ -479,14 +463,9 @@ impl Core {
             return self.give_back(key);
         }
 
-        if result.is_err() && self.attempts.was_prepared_ahead(&key) {
-            return self.prepare_at_turn(key);
-        }
-
         let (task, predecessor) = match self.attempts.stage(&key) {
             Some(AttemptState::Preparing { task }) => (Arc::clone(task), None),
             Some(AttemptState::PreparingAhead { task, after }) => (Arc::clone(task), Some(*after)),
-            Some(AttemptState::Parked { .. }) => return self.parked_prepared(key),
             _ => return,
         };
 
@@ -531,13 +510,7 @@ impl Core {
             return;
         }
         attempt.stage = AttemptState::Running { start_time_ms };
-
-        if self.is_start_urgent() {
-            let due_ms = self.now_ms;
-            self.attempts.young.push_front(Timer { due_ms, key });
-        } else {
-            self.attempts.plan_start_report(key, self.now_ms);
-        }
+        self.attempts.plan_start_report(key, self.now_ms);
     }
 
     /// Reports the starts of attempts that have run for [`STARTED_AFTER_MS`].
@@ -563,16 +536,12 @@ impl Core {
 }
 
 /// The resources of an attempt: those of its grant, or else of its job, or else of the job's spec, or else one CPU.
-fn granted_resources(grant: &Grant, job: &GrantedJob) -> Resources {
+fn granted_resources(of_grant: Option<Resources>, job: &GrantedJob) -> Resources {
     let of_spec = job.spec.as_ref().and_then(|spec| spec.resources);
     let one_cpu = Resources {
         cpu_milli: DEFAULT_CPU_MILLI,
         ..Default::default()
     };
 
-    grant
-        .resources
-        .or(job.resources)
-        .or(of_spec)
-        .unwrap_or(one_cpu)
+    of_grant.or(job.resources).or(of_spec).unwrap_or(one_cpu)
 }

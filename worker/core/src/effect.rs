@@ -39,31 +39,27 @@ pub enum Effect {
         /// `CLOCK_BOOTTIME`, milliseconds.
         deadline_ms: u64,
     },
-    /// Make the attempt's directory with its files and inputs; answered by `Prepared`.
+    /// Make the attempt's directory with its files and inputs, which a `Prefetch` may have fetched; answered by `Prepared`.
     Prepare {
         /// The task to start.
         task: Arc<Task>,
     },
-    /// Like `Prepare`, for an attempt that has no slot yet. It fails if it needs more than a small part of the free space.
-    PrepareAhead {
-        /// The task to start.
-        task: Arc<Task>,
-        /// The number of slots that share this part.
-        slots: usize,
-    },
-    /// Like `Prepare`, once the files of all attempts that were discarded or cleared so far are gone.
+    /// Like `Prepare`, once the files of all attempts that were discarded so far are gone.
     PrepareAfterCleanup {
         /// The task to start.
         task: Arc<Task>,
     },
-    /// Check that a prepared attempt may still have its secrets, and that they are unchanged; answered by `Prepared`.
-    ConfirmSecrets {
-        /// The task to start.
+    /// Fetch the files of a task that is not granted yet, to a place that no task can reach; answered by `Prefetched`. It
+    /// fails if all prefetches together need more than a small part of the free space.
+    Prefetch {
+        /// The task, with the attempt that its grant would begin.
         task: Arc<Task>,
+        /// A running attempt of the same job, in whose name the grid is asked.
+        sibling: Key,
     },
-    /// Delete the files of a finished preparation, so that the attempt can be prepared again. Not answered.
-    Clear {
-        /// The attempt.
+    /// Break off a `Prefetch`, and delete its files. Not answered.
+    DropPrefetch {
+        /// The attempt that the task's grant would have begun.
         key: Key,
     },
     /// Have the keeper start the process; answered by `Started` and `Exited`, or by `Exited` alone.

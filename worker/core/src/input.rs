@@ -172,6 +172,13 @@ pub enum Input {
         /// The disk and its free space, for display; empty: none.
         which: String,
     },
+    /// An `Effect::Prefetch` has ended.
+    Prefetched {
+        /// The attempt that the task's grant would begin.
+        key: Key,
+        /// Whether all files are there.
+        has_succeeded: bool,
+    },
     /// Tasks take so much of their disk that a slot may hold the files of only one, or no longer do.
     TightDisk {
         /// Whether that is so now.

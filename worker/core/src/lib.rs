@@ -39,7 +39,7 @@ mod upstream;
 
 use std::collections::BTreeMap;
 
-use attempts::{Attempts, DyingProcess};
+use attempts::{Attempts, DyingProcess, Hints, Uploads};
 use cached::CachedInputs;
 use disks::Disks;
 use link::{Link, LinkState, NO_MIN_DELAY, NewStream, NextCoordinator};
@@ -81,6 +81,8 @@ pub struct Core {
     cached: CachedInputs,
     upstream: Upstream,
     attempts: Attempts,
+    hints: Hints,
+    uploads: Uploads,
     slots: Slots,
     /// Processes that were ordered to be killed, and what they still occupy.
     dying: BTreeMap<Key, DyingProcess>,
@@ -111,6 +113,8 @@ impl Core {
             cached: CachedInputs::default(),
             upstream: Upstream::default(),
             attempts: Attempts::default(),
+            hints: Hints::default(),
+            uploads: Uploads::new(settings.capacity),
             slots: Slots::new(settings.capacity),
             dying: BTreeMap::new(),
             publications: Publications::default(),
@@ -152,6 +156,7 @@ impl Core {
             Input::StreamClosed { stream, elsewhere } => self.stream_closed(stream, elsewhere),
             Input::Received { stream, message } => self.received(stream, message),
             Input::Prepared { key, result } => self.prepared(key, result),
+            Input::Prefetched { key, has_succeeded } => self.prefetched(key, has_succeeded),
             Input::NodeReady { key, ready } => self.node_ready(key, ready),
             Input::BuildFailed { key, failure, logs } => self.build_failed(key, failure, logs),
             Input::Reused { key, manifest } => self.reused(key, manifest),
@@ -180,11 +185,14 @@ impl Core {
         self.enforce_bounds();
         self.return_overdue();
         self.return_from_full_disk();
+        self.give_up_prefetches_if_tight();
+        self.free_slots_of_uploads();
 
         if self.keeper.here() {
             let may_start_tasks = self.reclaim.is_none() && !self.disks.is_full();
             if may_start_tasks {
                 self.start_waiting();
+                self.prefetch_hinted();
             }
             self.tick_link();
         }
@@ -353,7 +361,7 @@ impl Core {
             return;
         };
 
-        let backlog = self.spare_attempts();
+        let backlog = self.attempts.backlog();
         while let Some(report) = self.upstream.next_report(self.now_ms, backlog) {
             self.send(stream, worker_message::Message::Report(report));
         }
@@ -362,7 +370,7 @@ impl Core {
     /// The time when [`Self::send_reports`] is due. Reports need an open stream.
     fn reports_timer_ms(&self) -> Option<u64> {
         match self.link.open() {
-            Some(_) => self.upstream.timer_ms(self.spare_attempts()),
+            Some(_) => self.upstream.timer_ms(self.attempts.backlog()),
             None => None,
         }
     }

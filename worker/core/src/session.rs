@@ -128,6 +128,7 @@ impl Core {
         for key in self.publications.keys().collect::<Vec<_>>() {
             self.drop_publication(key);
         }
+        self.drop_hints();
         self.upstream.clear();
         self.ended.clear();
 
@@ -227,6 +228,7 @@ impl Core {
 
         self.link.opened(stream);
         self.drop_disowned(&opened.unknown);
+        self.drop_hints();
         self.effects.push(Effect::SessionOpened {
             stream,
             session: opened.session,
@@ -403,7 +405,7 @@ impl Core {
     /// Forgets the attempt or the publication that an accepted item has concluded.
     fn item_accepted(&mut self, key: Key, item: &Item) {
         match item {
-            Item::Started(_) | Item::Ready(_) => {}
+            Item::Started(_) | Item::Ready(_) | Item::Exited(_) => {}
             Item::Ended(ended) => {
                 self.delete_checkpoints_after(key, ended);
                 self.let_go(key, LogRetention::Keep);
@@ -417,7 +419,7 @@ impl Core {
     /// Drops the attempt or the publication of an item that the grid has rejected as no longer this session's.
     fn item_fenced(&mut self, key: Key, item: &Item) {
         match item {
-            Item::Started(_) | Item::Ready(_) => self.abandon(key),
+            Item::Started(_) | Item::Ready(_) | Item::Exited(_) => self.abandon(key),
             Item::Ended(_) | Item::Returned(_) => self.let_go(key, LogRetention::Drop),
             Item::Published(_) | Item::PublicationFailed(_) => self.publications.remove(key),
         }

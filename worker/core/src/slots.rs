@@ -39,15 +39,7 @@ impl Slots {
             && self.has_scratch_for(wanted)
     }
 
-    /// Like [`Self::fits`], for an attempt that has its scratch space already.
-    pub(crate) fn fits_without_scratch(&self, wanted: &Resources) -> bool {
-        self.fits(&Resources {
-            scratch_gib: 0,
-            ..*wanted
-        })
-    }
-
-    pub(crate) fn has_scratch_for(&self, wanted: &Resources) -> bool {
+    fn has_scratch_for(&self, wanted: &Resources) -> bool {
         self.scratch_gib + wanted.scratch_gib <= self.capacity.scratch_gib
     }
 

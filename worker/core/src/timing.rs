@@ -4,8 +4,8 @@
 pub const UNANSWERED_MS: u64 = 7_000;
 /// A task that was granted ahead is returned if it can't start within this time.
 pub const AHEAD_TIMEOUT_MS: u64 = 500;
-/// A parked attempt that has been prepared for this long is prepared again: its inputs and rights may have changed.
-pub const PREPARATION_LIFE_MS: u64 = 30_000;
+/// Files that were prefetched this long ago are fetched again, mostly from the cache: inputs and rights may have changed.
+pub const PREFETCH_LIFE_MS: u64 = 30_000;
 /// A task is tiny if it ends within this time. While a job's tasks are, several are ordered behind each running one.
 pub const TINY_MS: u64 = 10;
 /// A task that uses no more CPU time than [`TINY_MS`] is still tiny if a busy machine stretches it to this time.

@@ -13,6 +13,7 @@
 //! | `started 1.0.1` | a process has started |
 //! | `exited 1.0.1 signal:9` | a process has ended (see `exit`); `long-log`: its logs need a proof |
 //! | `prepared 1.0.1` | the inputs are staged; or `fails`, perhaps `retryable` |
+//! | `prefetched 100.2.1` | the files of a hinted task are there; or `fails` |
 //! | `ready 300.0.1` | the inputs of a node are staged |
 //! | `staged-out 100.0.1` | the outputs are uploaded; or `fails` |
 //! | `saved 8.0.1` | the checkpoint is stored; or `fails` |
@@ -29,7 +30,7 @@
 //! | `name-taken wait=3000` | another machine has the worker's name |
 //! | `ack 19` | the reports up to this number are applied; also `gap`, `fenced=18` |
 //! | `grant index=4 1.0.1 1.1.1` | the grid grants attempts; also `ahead`, `parked`, `cpus=2`, `without-specs` |
-//! | `recall 100.2.1` | the grid wants parked attempts back |
+//! | `hint 100.2.1` | the grid hints at tasks; also `dropped`, `revision=1` |
 //! | `kill index=5 1.0.1` | the grid cancels attempts, or names another cause (see `cause`); also `max-grace=500` |
 //! | `start index=6 300.0.1` | all nodes of the job are ready |
 //! | `time-limit index=15 job=1 limit=4000` | the time limit of a job has changed |
@@ -41,10 +42,10 @@
 use std::{collections::BTreeMap, fmt::Write, fs, path::Path};
 
 use proto::v1::{
-    Acknowledged, Capacity, Cause, CoordinatorMessage, Grant, GrantedJob, Instructions, JobSpec,
-    Kill, Machine, Manifest, NodeReady, Publish, ReadLog, Renewed, Resources, SessionEnded,
-    SessionOpened, StartNode, TimeLimit, WorkerMessage, acknowledged, coordinator_message::Message,
-    report_item::Item, worker_message,
+    Acknowledged, Capacity, Cause, CoordinatorMessage, Grant, GrantedJob, Hint, Instructions,
+    JobSpec, Kill, Machine, Manifest, NodeReady, Publish, ReadLog, Renewed, Resources,
+    SessionEnded, SessionOpened, StartNode, TimeLimit, WorkerMessage, acknowledged,
+    coordinator_message::Message, report_item::Item, worker_message,
 };
 use worker_core::{
     Adopted, AttemptError, Checkpointing, Core, Effect, End, Exit, Input, KeptSession, Key,
@@ -192,6 +193,10 @@ impl Player {
                     Ok(())
                 },
             },
+            "prefetched" => Input::Prefetched {
+                key: keys[0],
+                has_succeeded: !has("fails"),
+            },
             "ready" => Input::NodeReady {
                 key: keys[0],
                 ready: NodeReady::default(),
@@ -327,10 +332,25 @@ impl Player {
                     .collect();
                 instruct(Instructions { kills, ..indexed })
             }
-            "recall" => instruct(Instructions {
-                recalls: keys.into_iter().map(Into::into).collect(),
+            "hint" if has("dropped") => instruct(Instructions {
+                dropped_hints: keys.into_iter().map(Into::into).collect(),
                 ..indexed
             }),
+            "hint" => {
+                let hint = |key: &Key| Hint {
+                    attempt: Some((*key).into()),
+                    ..Hint::default()
+                };
+                let revised = GrantedJob {
+                    revision: number("revision") as u32,
+                    ..job(keys[0].job)
+                };
+                instruct(Instructions {
+                    jobs: vec![revised],
+                    hints: keys.iter().map(hint).collect(),
+                    ..indexed
+                })
+            }
             "start" => {
                 let start = |key: &Key| StartNode {
                     attempt: Some((*key).into()),
@@ -386,12 +406,11 @@ impl Player {
                 format!("keeper: session {session}/{connection} until {deadline_ms}ms")
             }
             Effect::Prepare { task } => format!("prepare {}", task.key),
-            Effect::PrepareAhead { task, .. } => format!("prepare {} ahead", task.key),
             Effect::PrepareAfterCleanup { task } => {
                 format!("prepare {} after the cleanup", task.key)
             }
-            Effect::ConfirmSecrets { task } => format!("confirm the secrets of {}", task.key),
-            Effect::Clear { key } => format!("clear {key}"),
+            Effect::Prefetch { task, sibling } => format!("prefetch {} as {sibling}", task.key),
+            Effect::DropPrefetch { key } => format!("drop the prefetch of {key}"),
             Effect::Spawn {
                 task,
                 session,
@@ -505,6 +524,7 @@ fn say_message(message: WorkerMessage) -> String {
                 let key = Key::from(item.attempt.unwrap());
                 match item.item.unwrap() {
                     Item::Started(_) => write!(said, " started {key};"),
+                    Item::Exited(_) => write!(said, " exited {key};"),
                     Item::Ready(_) => write!(said, " ready {key};"),
                     Item::Returned(_) => write!(said, " returned {key};"),
                     Item::Ended(ended) => {
@@ -566,9 +586,7 @@ fn job(id: u64) -> GrantedJob {
         prefix: "s3://b/".into(),
         ..Default::default()
     };
-    let secret = (id == 150).then(|| ("KEY".to_owned(), "file:key".to_owned()));
     let spec = JobSpec {
-        secrets: secret.into_iter().collect(),
         outputs: if id >= 100 { vec![output] } else { Vec::new() },
         checkpoint: has_checkpoint(id).then(Default::default),
         requeue_exit: 85,

@@ -17,7 +17,7 @@ const MANUAL: &str = "docs/design/testing.md";
 const MINUTES: &str = "40";
 
 /// The figures that must be positive after these minutes: an invariant holds trivially if nothing exercises it.
-const EXERCISED: [&str; 15] = [
+const EXERCISED: [&str; 17] = [
     "faults",
     "acknowledged",
     "ends",
@@ -33,6 +33,8 @@ const EXERCISED: [&str; 15] = [
     "slots run",
     "exempt grants",
     "budgets reset",
+    "slots freed early",
+    "hints used",
 ];
 
 /// The simulated minutes within which each planted bug must be found.
@@ -50,7 +52,7 @@ const PLANTS_IN_CI: [&str; 11] = [
     "slot-fired-twice",
     "spending-lost",
     "allowance-ignored",
-    "recalls-lost",
+    "parking",
 ];
 
 /// Each scenario, with its length in CI and under `soak`.
@@ -58,8 +60,8 @@ const SCENARIOS: [(&str, [&str; 2], [&str; 2]); 6] = [
     ("shared-grid", ["--seeds", "3"], ["--seeds", "100"]),
     ("evictions", ["--seeds", "1"], ["--seeds", "20"]),
     ("fixed-demand", ["--seeds", "2"], ["--seeds", "100"]),
-    ("parking", ["--seeds", "1"], ["--seeds", "50"]),
     ("slots", ["--slots", "10"], ["--slots", "1000"]),
+    ("staged", ["--seeds", "1"], ["--seeds", "50"]),
     ("wrong-clock", ["--seeds", "1"], ["--seeds", "10"]),
 ];
 

@@ -5,15 +5,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use proto::{
     legacy::WorkerRelease,
     v1::{
-        AttemptKey, Cause, Grant, GrantedJob, Instructions, Kill, Manifest, Publish, Resources,
-        TimeLimit, coordinator_message::Message as ToWorker, open_session::Resume,
+        AttemptKey, Cause, Grant, GrantedJob, Hint, Instructions, Kill, Manifest, Publish,
+        Resources, TimeLimit, coordinator_message::Message as ToWorker, open_session::Resume,
     },
 };
-use scheduler::{Event, Instruction, State};
+use scheduler::{Event, HintChanges, Instruction, NewHint, State};
 
-use crate::{core::context::Context, limits, messages::CallId, workers::specs::Specs};
+use crate::{
+    core::context::Context,
+    limits,
+    messages::CallId,
+    workers::specs::{Spec, Specs},
+};
 
-/// The instructions for one session: those of one entry, or all outstanding ones after a reconnect.
+/// The instructions for one session: those of one entry, all outstanding ones after a reconnect, or changes of hints.
 #[derive(Debug, Default)]
 pub(crate) struct InstructionBatch {
     grants: Vec<AttemptGrant>,
@@ -23,6 +28,9 @@ pub(crate) struct InstructionBatch {
     publications: Vec<AttemptPublication>,
     /// The current time limits, in milliseconds, of jobs whose attempts the session may hold.
     time_limits: BTreeMap<u64, u64>,
+    /// Attempts that a leader of 0.4.0 has parked. A worker of that release would keep them until it has capacity.
+    recalls: Vec<AttemptKey>,
+    hints: HintChanges,
 }
 
 #[derive(Debug)]
@@ -97,6 +105,13 @@ pub(crate) fn batches(state: &State, events: &[Event]) -> BTreeMap<u64, Instruct
 }
 
 impl InstructionBatch {
+    pub(crate) fn of_hints(hints: HintChanges) -> Self {
+        Self {
+            hints,
+            ..Self::default()
+        }
+    }
+
     /// All outstanding instructions for a resumed session, except those that its worker says it has.
     pub(crate) fn for_resumed_session(state: &State, resume: &Resume) -> Self {
         let held = AttemptSet::of(&resume.held);
@@ -121,6 +136,10 @@ impl InstructionBatch {
                         // The time limit may have been changed while the worker was away.
                         let limit_ms = state.time_limit_ms(key.job_id).unwrap_or_default();
                         batch.time_limits.insert(key.job_id, limit_ms);
+
+                        if ahead && state.parks(key.job_id) {
+                            batch.recalls.push(key);
+                        }
                     } else {
                         batch.grants.push(AttemptGrant {
                             key,
@@ -161,6 +180,11 @@ impl InstructionBatch {
     ) {
         let state = context.state();
         let mut messages = InstructionMessages::new(index);
+        messages.current.recalls.clone_from(&self.recalls);
+        messages
+            .current
+            .dropped_hints
+            .clone_from(&self.hints.dropped);
 
         for grant in &self.grants {
             messages.add_grant(state, specs, sent_specs, grant);
@@ -177,6 +201,9 @@ impl InstructionBatch {
         }
         for publication in &self.publications {
             messages.add_publication(state, specs, publication);
+        }
+        for hint in &self.hints.added {
+            messages.add_hint(state, specs, sent_specs, hint);
         }
 
         messages.send(context, call);
@@ -213,8 +240,6 @@ struct InstructionMessages {
     current_bytes: usize,
     /// The revision of each job's last grant.
     revisions: BTreeMap<u64, u32>,
-    /// Whether each job with a grant ahead parks its tasks.
-    parking_jobs: BTreeMap<u64, bool>,
 }
 
 impl InstructionMessages {
@@ -224,7 +249,6 @@ impl InstructionMessages {
             current: empty_message(index),
             current_bytes: 0,
             revisions: BTreeMap::new(),
-            parking_jobs: BTreeMap::new(),
         }
     }
 
@@ -236,13 +260,62 @@ impl InstructionMessages {
         sent_specs: &mut SentSpecs,
         grant: &AttemptGrant,
     ) {
-        let job = grant.key.job_id;
-        let Some(version) = SpecVersion::of(state, &grant.key) else {
+        let key = grant.key;
+        let Some(spec) = self.add_spec(state, specs, sent_specs, &key) else {
             return;
         };
-        let Some(spec) = specs.of_revision(state, job, version.revision) else {
+        let Some(task_index) = state.index_of(key.job_id, key.ordinal) else {
             return;
         };
+
+        let row = spec.row(state, key.ordinal).unwrap_or_default();
+        self.current_bytes += row.len();
+        self.current.grants.push(Grant {
+            attempt: Some(key),
+            task_index,
+            row,
+            ahead: grant.ahead,
+            resources: grant.resources,
+            ..Grant::default()
+        });
+    }
+
+    /// Adds a hint, and its job's spec unless the worker has it.
+    fn add_hint(
+        &mut self,
+        state: &State,
+        specs: &mut Specs,
+        sent_specs: &mut SentSpecs,
+        hint: &NewHint,
+    ) {
+        let key = hint.key;
+        let Some(spec) = self.add_spec(state, specs, sent_specs, &hint.sibling) else {
+            return;
+        };
+        let Some(task_index) = state.index_of(key.job_id, key.ordinal) else {
+            return;
+        };
+
+        let row = spec.row(state, key.ordinal).unwrap_or_default();
+        self.current_bytes += row.len();
+        self.current.hints.push(Hint {
+            attempt: Some(key),
+            task_index,
+            row,
+        });
+    }
+
+    /// Makes sure that the worker has the spec which an attempt runs when it reads the current message, and returns it.
+    fn add_spec<'s>(
+        &mut self,
+        state: &State,
+        specs: &'s mut Specs,
+        sent_specs: &mut SentSpecs,
+        key: &AttemptKey,
+    ) -> Option<&'s mut Spec> {
+        let job = key.job_id;
+        let version = SpecVersion::of(state, key)?;
+        let spec = specs.of_revision(state, job, version.revision)?;
 
         // A worker reads the specs of a message before its grants, so a message has one revision of each job.
         let last_revision = self.revisions.insert(job, version.revision);
@@ -260,27 +333,7 @@ impl InstructionMessages {
                 ..spec.for_worker(sent_specs.release)
             });
         }
-
-        let row = spec.row(state, grant.key.ordinal).unwrap_or_default();
-        let Some(task_index) = state.index_of(job, grant.key.ordinal) else {
-            return;
-        };
-        self.current_bytes += row.len();
-        let parked = grant.ahead && self.parks(state, job);
-        self.current.grants.push(Grant {
-            attempt: Some(grant.key),
-            task_index,
-            row,
-            ahead: grant.ahead,
-            parked,
-            resources: grant.resources,
-        });
-    }
-
-    /// [`State::parks`], which reads the job's spec, asked only once for each job.
-    fn parks(&mut self, state: &State, job: u64) -> bool {
-        let parks = self.parking_jobs.entry(job);
-        *parks.or_insert_with(|| state.parks(job))
+        Some(spec)
     }
 
     fn add_time_limit(&mut self, job_id: u64, time_limit_ms: u64) {
@@ -371,6 +424,9 @@ fn has_instructions(message: &Instructions) -> bool {
         || !message.starts.is_empty()
         || !message.publications.is_empty()
         || !message.time_limits.is_empty()
+        || !message.recalls.is_empty()
+        || !message.hints.is_empty()
+        || !message.dropped_hints.is_empty()
 }
 
 /// The newest jobs whose specs were sent on a worker's connection.

@@ -9,7 +9,7 @@ use proto::{
     template,
     v1::{CachedInput, Input, TaskArray},
 };
-use scheduler::{Cursor, Holders, Locality, Plan, State};
+use scheduler::{Cursor, Hints, Holders, Locality, Plan, State};
 
 use crate::jobs::rows::RowReader;
 
@@ -46,16 +46,17 @@ impl Caches {
         }
     }
 
-    /// [`scheduler::plan`], with a preference for the holders of inputs if there are any.
+    /// [`scheduler::plan`], with the hints, and a preference for the holders of inputs if there are any.
     pub(crate) fn plan(
         &self,
         state: &State,
         heard: &BTreeSet<u64>,
+        hints: &Hints,
         cursor: &Cursor,
         budget: usize,
     ) -> Plan {
         if self.by_input.is_empty() || heard.len() < 2 {
-            return scheduler::plan(state, heard, cursor, budget);
+            return scheduler::plan_near(state, heard, None, hints, cursor, budget);
         }
         let mut search = Search {
             caches: self,
@@ -63,7 +64,7 @@ impl Caches {
             jobs: BTreeMap::new(),
             effort: 0,
         };
-        scheduler::plan_near(state, heard, &mut search, cursor, budget)
+        scheduler::plan_near(state, heard, Some(&mut search), hints, cursor, budget)
     }
 }
 

@@ -1,18 +1,16 @@
 //! The timing of the leader's plans: one plan is in flight, and the next follows any change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::internal::{
     AssignPublications, Entry, GrantRun, GrantTasks, Preempt, Tick, command::Command,
 };
-use scheduler::{Cursor, PanicGuard, Plan, State};
+use scheduler::{Cursor, Event, HintChanges, Hints, PanicGuard, Plan, State};
 
-use crate::{
-    core::context::Context,
-    limits,
-    raft::proposals::Waiter,
-    workers::{locality::Caches, recalls::Recalls, sessions::Sessions},
-};
+use crate::{core::context::Context, limits, raft::proposals::Waiter, workers::locality::Caches};
+
+/// The time between two looks for hints that no longer hold.
+const HINT_REVIEW_INTERVAL_MS: u64 = 1_000;
 
 /// The state of the last plan. It is reset when leadership ends, except for the count of granted tasks.
 #[derive(Debug, Default)]
@@ -33,19 +31,35 @@ pub(crate) struct Planning {
     just_granted: bool,
     /// The log time at which a plan of this pass expects that time alone allows more, such as an eviction.
     wake_ms: Option<u64>,
-    recalls: Recalls,
+    hints: Hints,
+    /// The local time from which the hints are reviewed again.
+    hint_review_ms: u64,
 }
 
 impl Planning {
-    /// Notes a worker that can take tasks again. It needs a new plan, and may have missed recalls.
-    pub(crate) fn worker_became_eligible(&mut self) {
+    /// Follows the events of an applied entry.
+    pub(crate) fn note_events(&mut self, state: &State, events: &[Event]) {
+        self.hints.note(state, events);
         self.state_changed();
-        self.recalls.forget_sent();
     }
 
-    /// Sends the recalls that the last plan has added.
-    pub(crate) fn send_recalls(&mut self, context: &mut Context, sessions: &Sessions) {
-        self.recalls.send(context, sessions);
+    /// Notes that a worker has a new stream, on which it has got no hints yet.
+    pub(crate) fn session_resumed(&mut self, state: &State, session: u64) {
+        self.hints.restart(state, session);
+    }
+
+    /// The changes of hints that workers are to be told, by session. They wait while a plan is in flight, since its tasks
+    /// still look queued.
+    pub(crate) fn take_hint_changes(&mut self, context: &Context) -> BTreeMap<u64, HintChanges> {
+        if self.in_flight > 0 {
+            return BTreeMap::new();
+        }
+
+        if context.now_ms() >= self.hint_review_ms {
+            self.hint_review_ms = context.now_ms() + HINT_REVIEW_INTERVAL_MS;
+            self.hints.drop_outdated(context.state());
+        }
+        self.hints.take_changes(context.state())
     }
 
     pub(crate) fn reset(&mut self) {
@@ -122,16 +136,19 @@ impl Planning {
             !plan.grants.is_empty() || !plan.gangs.is_empty() || !plan.publications.is_empty();
         self.planned(std::mem::take(&mut plan.cursor), plan.finished, proposes);
         self.wake_ms = [self.wake_ms, plan.wake_ms].into_iter().flatten().min();
-        if plan.finished {
-            self.recalls.set(&plan.recalls);
-        }
 
         self.propose_plan(context, plan);
     }
 
     /// The plan for a state, from the cursor on.
     pub(crate) fn next_plan(&self, state: &State, heard: &BTreeSet<u64>, caches: &Caches) -> Plan {
-        let plan = caches.plan(state, heard, &self.cursor, limits::MAX_PLAN_STEPS);
+        let plan = caches.plan(
+            state,
+            heard,
+            &self.hints,
+            &self.cursor,
+            limits::MAX_PLAN_STEPS,
+        );
 
         for run in &plan.grants {
             state.panic_if_planted(run.job_id, "Plan");
@@ -229,6 +246,7 @@ impl Planning {
         let plan = caches.plan(
             &next_state,
             heard,
+            &self.hints,
             &Cursor::default(),
             limits::IDLE_PLAN_STEPS,
         );

@@ -97,6 +97,10 @@ fn fit_to_old_rules(state: &State, item: &mut v1::ReportItem) {
         item.item = None;
     }
 
+    if !state.has(Feature::Exits) && matches!(item.item, Some(Item::Exited(_))) {
+        item.item = None;
+    }
+
     if let Some(Item::Ended(ended)) = &mut item.item {
         if !state.has(Feature::TighterStops) {
             ended.agent_restarted = false;

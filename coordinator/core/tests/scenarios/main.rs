@@ -16,6 +16,7 @@ mod followers;
 mod gangs;
 mod grid;
 mod harness;
+mod hints;
 mod history;
 mod insights;
 mod inspection;

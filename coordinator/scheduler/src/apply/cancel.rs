@@ -33,7 +33,7 @@ pub(super) struct Stopped {
 enum LeasedTasks {
     Stop,
     Spare,
-    /// Only parked tasks are stopped: to their owner they are queued, and may wait for hours.
+    /// Only the tasks that 0.4.0 has parked are stopped: to their owner they are queued.
     StopParked,
 }
 

@@ -7,7 +7,7 @@ use proto::v1::{AttemptKey, Cause};
 
 use super::Transition;
 use crate::{
-    Event, State,
+    Event, Feature, State,
     job::{
         EndedAttempt, Job, JobSettings, Lease, Phase, Publication, Record, Rule, Span, TaskPhase,
     },
@@ -79,12 +79,17 @@ impl Transition<'_> {
             .expect("a job's queue exists");
         queue.count_usage(*time_ms, *half_life_ms);
         queue.count(&settings.owner, |load| load.end(&shape, lease.ahead));
-        licenses.give_back(&settings.requirements.licenses);
+        if !lease.has_exited {
+            licenses.give_back(&settings.requirements.licenses);
+        }
 
         // The session is absent while it is itself being ended.
         if let Some(session) = sessions.get_mut(&session_id) {
             let holds = &mut session.holds;
             holds.leases.remove(&(key.job_id, key.ordinal));
+            if lease.has_exited {
+                holds.exited.remove(&(key.job_id, key.ordinal));
+            }
             if lease.ahead {
                 holds
                     .ahead
@@ -252,10 +257,16 @@ impl State {
         };
 
         fact.place = TaskPhase::Succeeded;
+        let began_ms = if self.has(Feature::Exits) {
+            self.time_ms
+        } else {
+            0
+        };
         let publication = Publication {
             assigned,
             fact,
             manifest,
+            began_ms,
         };
 
         let job = self.attempt_job_mut(key);

@@ -266,6 +266,7 @@ impl<'a> Granting<'a> {
             start_ms: None,
             image: None,
             ahead,
+            has_exited: false,
             pinned: (!is_first_choice).then(|| Box::new(*shape)),
         }
     }

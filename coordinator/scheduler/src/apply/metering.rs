@@ -158,6 +158,7 @@ impl State {
                 let job = self.jobs.get(*id).expect("a lease is of a job");
                 if let Some(lease) = job.records[ordinal].lease()
                     && lease.start_ms.is_some()
+                    && !lease.has_exited
                 {
                     let run_ms = run_ms_at(lease, span_ms.start)..run_ms_at(lease, span_ms.end);
                     let nanos = cost_nanos(price, share(job, lease, &session.descriptor), run_ms);
@@ -292,7 +293,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Charges the part of an ended attempt's run time that no metering has charged.
+    /// Charges the part of an ended attempt's run time that no metering has charged. An exit has charged it already.
     pub(super) fn charge(
         &mut self,
         descriptor: &WorkerDescriptor,
@@ -300,6 +301,9 @@ impl Transition<'_> {
         lease: &Lease,
         fact: &EndedAttempt,
     ) {
+        if lease.has_exited {
+            return;
+        }
         let Some(price) = self.state.price_of(descriptor) else {
             return;
         };

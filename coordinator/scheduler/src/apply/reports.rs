@@ -2,6 +2,7 @@
 //! is a repeat, which is answered from state.
 
 mod ahead;
+mod exits;
 
 use bytes::Bytes;
 use proto::{
@@ -147,6 +148,7 @@ impl Transition<'_> {
             None => false,
             Some(Item::Started(started)) => self.started(session, key, started),
             Some(Item::Ready(ready)) => self.node_ready(session, key, ready),
+            Some(Item::Exited(exited)) => self.exited(session, key, exited),
             Some(Item::Returned(_)) => self.returned(session, key),
             Some(Item::Ended(ended)) => self.ended(session, key, ended),
             Some(Item::Published(published)) => self.published(session, key, &published.etags),

@@ -88,7 +88,7 @@ impl State {
     fn lease_of(&self, parent: &ParentTask) -> Option<(&Lease, Shape)> {
         let (job, lease) = self
             .running_parent(parent)
-            .filter(|(_, lease)| !lease.ahead)?;
+            .filter(|(_, lease)| lease.holds_slot())?;
         Some((lease, lease.shape(job.settings.shape())))
     }
 }

@@ -162,7 +162,7 @@ impl State {
                 .records
                 .get(ordinal)?
                 .lease()
-                .filter(|lease| !lease.ahead)?;
+                .filter(|lease| lease.holds_slot())?;
             Some(self.time_ms.saturating_sub(lease.granted_ms))
         };
         let leases = self

@@ -65,6 +65,8 @@ pub(crate) struct Lease {
     pub image: Option<Box<Digest>>,
     /// The lease was granted ahead of need, and holds no capacity yet.
     pub ahead: bool,
+    /// The process has succeeded, and the attempt uploads its outputs. It holds only its scratch space, and no license.
+    pub has_exited: bool,
     /// The lease's resources, if they differ from the job's current first choice.
     pub pinned: Option<Box<Shape>>,
 }
@@ -86,6 +88,8 @@ pub(crate) struct Publication {
     pub fact: EndedAttempt,
     /// An encoded [`proto::v1::Manifest`].
     pub manifest: Bytes,
+    /// The log time at which the attempt's end was accepted; 0 before rules 11.
+    pub began_ms: u64,
 }
 
 impl Record {
@@ -119,6 +123,24 @@ impl Lease {
 
     /// The resources that the lease takes; `current` is what the job asks for now.
     pub fn shape(&self, current: &Shape) -> Shape {
+        let granted = self.granted_shape(current);
+        if !self.has_exited {
+            return granted;
+        }
+
+        Shape {
+            scratch_gib: granted.scratch_gib,
+            ..Shape::default()
+        }
+    }
+
+    /// The resources with which the task runs, or has run.
+    pub fn granted_shape(&self, current: &Shape) -> Shape {
         self.pinned.as_deref().copied().unwrap_or(*current)
+    }
+
+    /// Whether the lease holds the capacity for a process: it neither waits for it, nor has given it up.
+    pub fn holds_slot(&self) -> bool {
+        !self.ahead && !self.has_exited
     }
 }

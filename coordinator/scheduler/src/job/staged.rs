@@ -2,6 +2,7 @@
 
 use prost::Message;
 
+use super::Job;
 use crate::{Feature, State};
 
 /// The fields of an encoded `JobSpec` that decide whether it is staged. Decoding them allocates nothing.
@@ -32,15 +33,38 @@ struct StagingFields {
 struct Present {}
 
 impl State {
-    /// Whether a job's tasks that are granted ahead are parked: they wait until they are recalled, and not only briefly.
+    /// Whether release 0.4.0 parks the tasks of this job that it grants ahead: they wait until they are recalled. Such
+    /// leases are only in stored data.
     pub fn parks(&self, job_id: u64) -> bool {
         let job = self.jobs.get(job_id);
         self.has(Feature::Parking) && job.is_some_and(|job| can_be_parked(job.text.spec()))
     }
 }
 
+impl Job {
+    /// Whether the job's tasks transfer files, and so are never leased ahead. Python calls don't count, since many are
+    /// tiny although they have a project or an environment.
+    pub fn is_staged(&self) -> bool {
+        StagingFields::of(self.text.spec()).is_some_and(|fields| {
+            !fields.answers && (fields.has_transfers() || fields.checkpoint.is_some())
+        })
+    }
+
+    /// Whether a worker can fetch anything for one of the job's tasks before its grant.
+    pub fn can_be_prefetched(&self) -> bool {
+        StagingFields::of(self.text.spec()).is_some_and(|fields| {
+            let has_files = fields.inputs.is_some() || fields.archives.is_some();
+            !fields.answers && (has_files || fields.checkpoint.is_some())
+        })
+    }
+}
+
 impl StagingFields {
-    fn is_staged(&self) -> bool {
+    fn of(spec: &[u8]) -> Option<Self> {
+        <Self as Message>::decode(spec).ok()
+    }
+
+    fn has_transfers(&self) -> bool {
         self.inputs.is_some()
             || self.outputs.is_some()
             || self.task_files.is_some()
@@ -52,13 +76,13 @@ impl StagingFields {
 
 /// Whether an encoded spec is staged, and its tasks come to no harm by waiting on a worker or by a recall.
 fn can_be_parked(spec: &[u8]) -> bool {
-    let Ok(fields) = <StagingFields as Message>::decode(spec) else {
+    let Some(fields) = StagingFields::of(spec) else {
         return false;
     };
 
     // A client waits for each call and each interactive task, wherever it runs.
     let is_awaited = fields.answers || fields.takes_input;
-    if is_awaited || !fields.is_staged() {
+    if is_awaited || !fields.has_transfers() {
         return false;
     }
 

@@ -5,13 +5,13 @@
 //! ahead on a worker that an earlier job could use: the short job would take every freed slot and starve the earlier
 //! job.
 //!
-//! The tasks of a staged job are granted ahead however long they run, on the stricter terms of module `parked`.
+//! The tasks of a staged job are never granted ahead, because their preparation may take any time. Module `hints` serves
+//! them instead.
 
 use super::{
     Cursor, Planner, Worker,
     grants::{Allotment, FIRST_ALTERNATIVE, GrantKind},
     lanes::Head,
-    parked::Parking,
 };
 use crate::{job::Job, limits, resources::requirements::Requirements};
 
@@ -29,7 +29,7 @@ const MIN_MS: f64 = 0.5;
 
 impl<'s> Planner<'s> {
     /// Fills up what workers hold ahead, in the order of the queues, after all capacity was granted.
-    pub(super) fn grant_ahead(&mut self, parking: &Parking<'s>) {
+    pub(super) fn grant_ahead(&mut self) {
         // The positions of the workers that no earlier job is waiting for.
         let mut open_workers: Vec<usize> = (0..self.workers.len()).collect();
 
@@ -52,9 +52,11 @@ impl<'s> Planner<'s> {
                 }
                 self.spend_steps(1 + open_workers.len());
 
-                if self.may_be_granted_ahead(&head) {
-                    let short_tasks = short_tasks_per_slot(self.job(head.job_id()), tiny_ahead_ms);
-                    self.fill_ahead(parking, &head, &open_workers, short_tasks);
+                let job = self.job(head.job_id());
+                if let Some(tasks_per_slot) = short_tasks_per_slot(job, tiny_ahead_ms)
+                    && self.may_be_granted_ahead(&head)
+                {
+                    self.fill_ahead(&head, &open_workers, tasks_per_slot);
                 }
 
                 let requirements = head.requirements();
@@ -84,30 +86,17 @@ impl<'s> Planner<'s> {
             && requirements.shapes.len() == 1
             && requirements.licenses.is_empty();
         let has_workers = job.counts.active() > 0 || self.job_grants.contains_key(&head.job_id());
-        is_plain && has_workers && !job.settings.at_most_once && self.pending(head) > 0
+        let has_tasks = has_workers && self.pending(head) > 0;
+        is_plain && has_tasks && !job.settings.at_most_once && !job.is_staged()
     }
 
-    /// Grants tasks of a head ahead of need, on those of the `open_workers` that are running low. A short job gets
-    /// `short_tasks` for each slot.
-    fn fill_ahead(
-        &mut self,
-        parking: &Parking<'s>,
-        head: &Head<'s>,
-        open_workers: &[usize],
-        short_tasks: Option<f64>,
-    ) {
-        let mut available = u64::from(self.pending(head)).min(self.tasks_left as u64);
+    /// Grants tasks of a head ahead of need, on those of the `open_workers` that are running low.
+    fn fill_ahead(&mut self, head: &Head<'s>, open_workers: &[usize], tasks_per_slot: f64) {
+        let mut allotments = self.short_allotments(head, open_workers, tasks_per_slot);
 
-        let mut allotments = if self.state.parks(head.job_id()) {
-            available = available.min(self.parkable_tasks(parking, head));
-            self.parking_allotments(parking, head, open_workers, short_tasks.unwrap_or(1.0))
-        } else if let Some(tasks_per_slot) = short_tasks {
-            self.short_allotments(parking, head, open_workers, tasks_per_slot)
-        } else {
-            return;
-        };
-
-        available = available.min(self.allowance(head, head.requirements().shape()));
+        let available = u64::from(self.pending(head))
+            .min(self.tasks_left as u64)
+            .min(self.allowance(head, head.requirements().shape()));
         share_evenly(&mut allotments, available as usize);
 
         for allotment in &allotments {
@@ -119,7 +108,6 @@ impl<'s> Planner<'s> {
     /// The tasks of a short job that each of the `open_workers` lacks.
     fn short_allotments(
         &self,
-        parking: &Parking<'s>,
         head: &Head<'s>,
         open_workers: &[usize],
         tasks_per_slot: f64,
@@ -129,9 +117,7 @@ impl<'s> Planner<'s> {
         for &position in open_workers {
             let worker = &self.workers[position];
             let tasks = top_up(worker, head.requirements(), tasks_per_slot);
-
-            // A chain of short tasks would keep the slot that the state gives to an older parked task.
-            if tasks > 0 && !parking.is_on(worker.session) && self.takes_tasks_ahead(worker, head) {
+            if tasks > 0 && self.takes_tasks_ahead(worker, head) {
                 allotments.push(Allotment {
                     worker: position,
                     tasks,

@@ -13,7 +13,7 @@ use crate::{
 pub(super) const FIRST_ALTERNATIVE: usize = 0;
 
 /// A plan's grants for one job. Tasks with a claim count as granted.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Default)]
 pub(super) struct JobGrants {
     /// Tasks in all.
     count: u32,
@@ -21,6 +21,14 @@ pub(super) struct JobGrants {
     grown: u32,
     /// The ordinal from which to look for the job's next queued task.
     next_ordinal: u32,
+    /// The queued tasks below `next_ordinal` that were left for the workers to which they are hinted, lowest first.
+    passed_over: Vec<PassedTask>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct PassedTask {
+    ordinal: u32,
+    session: u64,
 }
 
 /// A number of tasks for one worker.
@@ -48,16 +56,18 @@ impl<'s> Planner<'s> {
             return 0;
         }
 
-        let granted = self.job_grants.get(&job_id).copied().unwrap_or_default();
+        let granted = self.job_grants.get(&job_id);
+        let count = granted.map_or(0, |granted| granted.count);
+        let grown = granted.map_or(0, |granted| granted.grown);
         let queued = match head.grown {
             Some(ordinal) => {
                 let is_placed = self.preempting.placed.contains(&(job_id, ordinal));
                 u32::from(job.startable() && !is_placed)
             }
-            None => job.counts.pending - (granted.count - granted.grown),
+            None => job.counts.pending - (count - grown),
         };
 
-        let below_job_limit = job.remaining_capacity().saturating_sub(granted.count);
+        let below_job_limit = job.remaining_capacity().saturating_sub(count);
         queued.min(below_job_limit)
     }
 
@@ -81,7 +91,7 @@ impl<'s> Planner<'s> {
         self.hand_out(head, &[allotment], alternative, GrantKind::Now);
     }
 
-    /// Proposes grants of a head's lowest queued tasks for the allotments, and returns their number. The caller has already
+    /// Proposes grants of a head's next queued tasks for the allotments, and returns their number. The caller has already
     /// taken the workers' capacity.
     pub(super) fn hand_out(
         &mut self,
@@ -91,40 +101,105 @@ impl<'s> Planner<'s> {
         kind: GrantKind,
     ) -> u64 {
         let job_id = head.job_id();
-        let job = self.job(job_id);
-        let mut next_ordinal = self.next_ordinal(head);
         let mut total = 0;
 
         for allotment in allotments {
-            let worker = &mut self.workers[allotment.worker];
             let mut left = allotment.tasks as u32;
             while left > 0
-                && let Some(run) = queued_run(head, job, next_ordinal)
+                && let Some(run) = self.take_tasks(head, allotment.worker, left, allotments)
             {
-                let count = run.count.min(left);
+                let worker = &mut self.workers[allotment.worker];
                 worker.last_granted_job = Some(job_id);
                 self.grants.push(GrantRun {
                     session: worker.session,
                     job_id,
-                    tasks: Some(OrdinalRange::run(run.first, count)),
+                    tasks: Some(run),
                     ahead: kind == GrantKind::Ahead,
                     alternative: alternative as u32,
                 });
 
-                if head.grown.is_none() {
-                    next_ordinal = run.first + count;
-                }
-                left -= count;
-                total += count;
+                left -= run.count;
+                total += run.count;
             }
         }
 
         if total > 0 {
             self.count_grants(head, total, alternative, kind);
-            self.job_grants.entry(job_id).or_default().next_ordinal = next_ordinal;
             self.note_start(head, allotments);
         }
         u64::from(total)
+    }
+
+    /// Takes up to `most` consecutive tasks of a head for a worker: the lowest ones, unless the job has hints.
+    fn take_tasks(
+        &mut self,
+        head: &Head<'s>,
+        worker: usize,
+        most: u32,
+        allotments: &[Allotment],
+    ) -> Option<OrdinalRange> {
+        let job_id = head.job_id();
+        if head.grown.is_none() && self.hints.has_job(job_id) {
+            let ordinal = self.take_task_by_hints(head, worker, allotments)?;
+            return Some(OrdinalRange::run(ordinal, 1));
+        }
+
+        let run = queued_run(head, self.job(job_id), self.next_ordinal(head))?;
+        let count = run.count.min(most);
+        if head.grown.is_none() {
+            self.job_grants.entry(job_id).or_default().next_ordinal = run.first + count;
+        }
+        Some(OrdinalRange::run(run.first, count))
+    }
+
+    /// Takes a head's lowest queued task that isn't left for another worker. If all are, it takes the highest of them, for
+    /// which the least was fetched.
+    fn take_task_by_hints(
+        &mut self,
+        head: &Head<'s>,
+        worker: usize,
+        allotments: &[Allotment],
+    ) -> Option<u32> {
+        let job_id = head.job_id();
+        let session = self.workers[worker].session;
+
+        let passed_over = &mut self.job_grants.entry(job_id).or_default().passed_over;
+        if let Some(position) = passed_over.iter().position(|task| task.session == session) {
+            return Some(passed_over.remove(position).ordinal);
+        }
+
+        while let Some(ordinal) = self.queued_from(head, self.next_ordinal(head)) {
+            let holder = self.session_that_keeps(job_id, ordinal, allotments);
+            let granted = self.job_grants.entry(job_id).or_default();
+            granted.next_ordinal = ordinal + 1;
+
+            match holder {
+                Some(other) if other != session => granted.passed_over.push(PassedTask {
+                    ordinal,
+                    session: other,
+                }),
+                Some(_) | None => return Some(ordinal),
+            }
+        }
+
+        let passed_over = &mut self.job_grants.entry(job_id).or_default().passed_over;
+        passed_over.pop().map(|task| task.ordinal)
+    }
+
+    /// The session for which a hinted task is left. That worker must run a task of the job, or get one now, so a job that
+    /// runs one task at a time stays in order.
+    fn session_that_keeps(
+        &self,
+        job_id: u64,
+        ordinal: u32,
+        allotments: &[Allotment],
+    ) -> Option<u64> {
+        let session = self.hints.unexpired_holder(self.state, job_id, ordinal)?;
+        let position = self.position_of(session)?;
+
+        let gets_one_now = self.workers[position].last_granted_job == Some(job_id)
+            || allotments.iter().any(|other| other.worker == position);
+        (gets_one_now || self.state.runs_task_of(session, job_id)).then_some(session)
     }
 
     /// Adds granted tasks of a head to the plan's loads and licenses, and charges them to its budget.

@@ -106,10 +106,18 @@ impl<'s> Planner<'s> {
         None
     }
 
-    /// The first queued task at or above `from`, with the holders of its inputs.
+    /// The first queued task at or above `from`, with the holders of its inputs. A worker to which it is hinted has them all.
     fn locate_from(&mut self, head: &Head, from: u32) -> Option<LocatedTask> {
         let ordinal = self.queued_from(head, from)?;
         let job = self.job(head.job_id());
+
+        if let Some(session) = self.hints.holder(head.job_id(), ordinal) {
+            let holders = Holders {
+                held_mib: BTreeMap::from([(session, 1)]),
+                of_all_tasks: false,
+            };
+            return Some(LocatedTask { ordinal, holders });
+        }
 
         let locality = self.locality.as_deref_mut()?;
         let holders = locality.holders(head.job_id(), job.text.spec(), ordinal)?;

@@ -66,7 +66,7 @@ impl<'s> Planner<'s> {
     }
 }
 
-fn has_just_failed_to_stage(job: &Job, ordinal: u32) -> bool {
+pub(super) fn has_just_failed_to_stage(job: &Job, ordinal: u32) -> bool {
     job.newest_fact(ordinal)
         .is_some_and(|attempt| attempt.failed_to_stage())
 }

@@ -19,6 +19,8 @@ pub(super) struct Worker<'s> {
     /// The worker gets no grants ahead of need.
     pub sated: bool,
     pub leases: usize,
+    /// Whether the worker uploads or publishes the outputs of a task that has given up its capacity.
+    pub is_finishing: bool,
     pub lifetime: WorkerLifetime,
     /// The job of the worker's last grant in this plan.
     pub last_granted_job: Option<u64>,
@@ -63,6 +65,7 @@ impl<'s> Worker<'s> {
             ahead: 0,
             sated: false,
             leases: 0,
+            is_finishing: false,
             lifetime: WorkerLifetime::Fixed,
             last_granted_job: None,
             reserved: Vec::new(),
@@ -75,6 +78,8 @@ impl<'s> Worker<'s> {
             ahead: session.holds.ahead.len(),
             sated: session.sated,
             leases: session.holds.leases.len(),
+            is_finishing: !session.holds.exited.is_empty()
+                || !session.holds.publications.is_empty(),
             ..Self::new(id, &session.descriptor)
         }
     }

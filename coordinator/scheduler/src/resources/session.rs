@@ -130,6 +130,8 @@ pub(crate) struct SessionHoldings {
     pub leases: OrdSet<(u64, u32)>,
     /// The leases that hold no capacity yet, in the order of their grants: log index, job, ordinal.
     pub ahead: OrdSet<(u64, u64, u32)>,
+    /// The leases whose process has succeeded, and that hold only scratch space: job, ordinal.
+    pub exited: OrdSet<(u64, u32)>,
     /// Publications that the session must complete: job, ordinal.
     pub publications: OrdSet<(u64, u32)>,
 }

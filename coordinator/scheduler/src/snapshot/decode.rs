@@ -572,7 +572,11 @@ fn hold(
                 .get_mut(&lease.session)
                 .ok_or(SnapshotError("a lease without a session"))?;
             let shape = lease.shape(job.settings.shape());
-            licenses.take(&job.settings.requirements.licenses);
+            if lease.has_exited {
+                session.holds.exited.insert((id, ordinal));
+            } else {
+                licenses.take(&job.settings.requirements.licenses);
+            }
             session.holds.leases.insert((id, ordinal));
             queue.count(&job.settings.owner, |load| load.lease(&shape, lease.ahead));
             if lease.ahead {

@@ -499,6 +499,7 @@ fn record_of(ordinal: u32, record: &Record) -> state_tasks::Record {
                 .into(),
             revision: lease.revision,
             ahead: lease.ahead,
+            has_exited: lease.has_exited,
             pinned: lease.pinned.as_deref().map(|shape| (*shape).into()),
         })),
         Phase::Ended(end) => Some(Out::NodeEnd(end.encode())),
@@ -507,6 +508,7 @@ fn record_of(ordinal: u32, record: &Record) -> state_tasks::Record {
             assigned_index: publication.assigned.map_or(0, |(_, index)| index),
             fact: fact_bytes(&publication.fact).into(),
             manifest: publication.manifest.clone(),
+            began_ms: publication.began_ms,
         })),
     };
     state_tasks::Record {

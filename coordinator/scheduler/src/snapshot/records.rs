@@ -231,6 +231,7 @@ pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Snapsho
                 .map(proto::image::Digest)
                 .map(Box::new),
             ahead: lease.ahead,
+            has_exited: lease.has_exited,
             pinned: lease
                 .pinned
                 .as_ref()
@@ -243,6 +244,7 @@ pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Snapsho
                 .map(|session| (session, publication.assigned_index)),
             fact: fact_from(&publication.fact).ok_or(SnapshotError("a fact that can't be read"))?,
             manifest: Bytes::copy_from_slice(&publication.manifest),
+            began_ms: publication.began_ms,
         })),
     };
     Ok(Record {

@@ -238,8 +238,13 @@ impl State {
                     let session = census.sessions.entry(lease.session).or_default();
                     session.leases.insert((id, *ordinal));
                     load.lease(&shape, lease.ahead);
-                    for (name, count) in &job.settings.requirements.licenses {
-                        *census.licenses.entry((&**name).into()).or_default() += u64::from(*count);
+                    if lease.has_exited {
+                        session.exited.insert((id, *ordinal));
+                    } else {
+                        for (name, count) in &job.settings.requirements.licenses {
+                            let in_use = census.licenses.entry((&**name).into()).or_default();
+                            *in_use += u64::from(*count);
+                        }
                     }
                     if lease.ahead {
                         session.ahead.insert((lease.granted_index, id, *ordinal));

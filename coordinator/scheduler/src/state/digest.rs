@@ -216,6 +216,7 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
         }
         Event::NodeStarts { session, key } => put_attempt(bytes, 60, *session, key),
         Event::AttemptStarted { session, key } => put_attempt(bytes, 4, *session, key),
+        Event::AttemptExited { session, key } => put_attempt(bytes, 70, *session, key),
         Event::AttemptReturned { session, key } => put_attempt(bytes, 5, *session, key),
         Event::AttemptEnded {
             session,

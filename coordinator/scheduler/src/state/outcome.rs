@@ -161,6 +161,13 @@ pub enum Event {
         /// The attempt.
         key: AttemptKey,
     },
+    /// The process of an attempt has succeeded, and its capacity is free while its outputs are uploaded.
+    AttemptExited {
+        /// The session that holds the attempt.
+        session: u64,
+        /// The attempt.
+        key: AttemptKey,
+    },
     /// An attempt was given back unstarted.
     AttemptReturned {
         /// The session that returned the attempt.

@@ -1,6 +1,6 @@
 //! The planner's cost and fairness; the transcripts cover its decisions.
 
-mod parking;
+mod hints;
 mod publications;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,8 @@ use proto::{
     },
 };
 use scheduler::{
-    Applied, Cursor, Event, Holders, Locality, Plan, State, limits, plan, plan_near, plan_with,
+    Applied, Cursor, Event, Hints, Holders, Locality, Plan, State, limits, plan, plan_near,
+    plan_with,
 };
 
 use crate::commands::{apply_at, array, join, plan_all, report, submit};
@@ -306,7 +307,8 @@ fn holders_of_inputs_come_first_and_no_task_waits_for_them() {
         let plan = plan_near(
             &grid.state,
             &(1..=4).collect(),
-            &mut InputHolders(held),
+            Some(&mut InputHolders(held)),
+            &Hints::default(),
             &Cursor::default(),
             usize::MAX,
         );
@@ -372,7 +374,8 @@ fn machines_of_pools_are_preferred_for_inputs_that_they_hold() {
         plan_near(
             &grid.state,
             &(1..=3).collect(),
-            &mut InputHolders(held),
+            Some(&mut InputHolders(held)),
+            &Hints::default(),
             &Cursor::default(),
             usize::MAX,
         )

@@ -15,21 +15,28 @@ use e2e::{CommandLine, Distance, Grid, Options, S3Relay};
 use super::{Measurement, shrunk};
 use crate::figure::{Bar, Figure};
 
-const SMALL_INPUTS: Bar = Bar::at_least("sweep_small_inputs", "share", 0.97, 0.99);
-const SLOW_INPUTS: Bar = Bar::at_least("sweep_slow_inputs", "share", 0.85, 0.95);
+const SMALL_INPUTS: Bar = Bar::at_least("sweep_small_inputs", "share", 0.98, 0.99);
+const CHECKPOINTS: Bar = Bar::at_least("sweep_checkpoints", "share", 0.98, 0.99);
+const SLOW_INPUTS: Bar = Bar::at_least("sweep_slow_inputs", "share", 0.95, 0.98);
+const SHORT_TASKS: Bar = Bar::at_least("sweep_short_tasks", "share", 0.4, 0.8);
 
-/// The two sweeps.
-pub const MEASUREMENTS: [Measurement; 2] = [
+/// The sweeps.
+pub const MEASUREMENTS: [Measurement; 4] = [
     Measurement {
         bars: &[SMALL_INPUTS],
-        measure: || measure(SMALL_INPUTS, SMALL_INPUT_BYTES, None),
+        measure: || measure(SMALL_INPUTS, &Sweep::SMALL),
+    },
+    Measurement {
+        bars: &[CHECKPOINTS],
+        measure: || measure(CHECKPOINTS, &Sweep::WITH_CHECKPOINT),
     },
     Measurement {
         bars: &[SLOW_INPUTS],
-        measure: || {
-            let one_a_second = NonZeroU64::new(SLOW_INPUT_BYTES as u64);
-            measure(SLOW_INPUTS, SLOW_INPUT_BYTES, one_a_second)
-        },
+        measure: || measure(SLOW_INPUTS, &Sweep::SLOW),
+    },
+    Measurement {
+        bars: &[SHORT_TASKS],
+        measure: || measure(SHORT_TASKS, &Sweep::SHORT),
     },
 ];
 
@@ -50,9 +57,40 @@ const FILE_BYTES: usize = 10_000;
 const TASK: &str = r#"set -e
 start=$EPOCHREALTIME
 test -s input
-sleep 1
+sleep "$1"
 echo "$start $EPOCHREALTIME" > stamps
 "#;
+
+/// The ways in which sweeps differ.
+struct Sweep {
+    input_bytes: usize,
+    /// The rate of one connection to S3.
+    bytes_per_second: Option<NonZeroU64>,
+    task_seconds: &'static str,
+    options: &'static [&'static str],
+}
+
+impl Sweep {
+    const SMALL: Self = Self {
+        input_bytes: SMALL_INPUT_BYTES,
+        bytes_per_second: None,
+        task_seconds: "1",
+        options: &[],
+    };
+    const WITH_CHECKPOINT: Self = Self {
+        options: &["--checkpoint", "state"],
+        ..Self::SMALL
+    };
+    const SLOW: Self = Self {
+        input_bytes: SLOW_INPUT_BYTES,
+        bytes_per_second: NonZeroU64::new(SLOW_INPUT_BYTES as u64),
+        ..Self::SMALL
+    };
+    const SHORT: Self = Self {
+        task_seconds: "0.05",
+        ..Self::SMALL
+    };
+}
 
 /// The start and the end of a task, in seconds since the epoch.
 #[derive(Clone, Copy)]
@@ -61,11 +99,7 @@ struct Run {
     end: f64,
 }
 
-fn measure(
-    bar: Bar,
-    input_bytes: usize,
-    bytes_per_second: Option<NonZeroU64>,
-) -> anyhow::Result<Vec<Figure>> {
+fn measure(bar: Bar, sweep: &Sweep) -> anyhow::Result<Vec<Figure>> {
     let tasks = shrunk(TASKS).max(u64::from(2 * SLOTS));
     let grid = Grid::start(Options {
         workers: WORKERS,
@@ -78,7 +112,7 @@ fn measure(
     }
 
     write_project(&grid.file("project"))?;
-    let input = vec![b'x'; input_bytes];
+    let input = vec![b'x'; sweep.input_bytes];
     for index in 1..=tasks {
         grid.put(&format!("in/{index}"), &input);
     }
@@ -87,14 +121,15 @@ fn measure(
     succeed(submit(&grid, SLOTS.into()).args(["--", "sleep", "0.5"]))?;
     relay.set_distance(Distance {
         round_trip: ROUND_TRIP,
-        bytes_per_second,
+        bytes_per_second: sweep.bytes_per_second,
     });
 
     let submitted = Instant::now();
-    let mut sweep = submit(&grid, tasks);
-    sweep.args(["--in", "s3://dev/in/{index}:input"]);
-    sweep.args(["--out", "stamps=s3://dev/out/{index}/"]);
-    succeed(sweep.args(["--", "bash", "task.sh"]))?;
+    let mut command = submit(&grid, tasks);
+    command.args(["--in", "s3://dev/in/{index}:input"]);
+    command.args(["--out", "stamps=s3://dev/out/{index}/"]);
+    command.args(sweep.options);
+    succeed(command.args(["--", "bash", "task.sh", sweep.task_seconds]))?;
     let seconds = submitted.elapsed().as_secs_f64();
     eprintln!("  {tasks} tasks on {SLOTS} slots took {seconds:.2} s");
 

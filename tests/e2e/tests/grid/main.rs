@@ -58,10 +58,10 @@ mod outages;
 // Only programs with debug assertions have the planted panics.
 #[cfg(debug_assertions)]
 mod panics;
-mod parking;
 mod partitions;
 mod pools;
 mod preemption;
+mod prefetch;
 mod provenance;
 mod queues;
 #[path = "../random_results/mod.rs"]

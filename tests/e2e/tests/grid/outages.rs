@@ -138,7 +138,7 @@ fn an_output_name_that_s3_rejects_fails_once() {
 }
 
 #[test]
-fn the_next_task_is_prepared_ahead_and_starts_while_an_upload_waits() {
+fn the_next_task_is_prefetched_and_starts_while_an_upload_waits() {
     let grid = Grid::start(Options {
         workers: 1,
         cpus: 1,
@@ -164,9 +164,10 @@ fn the_next_task_is_prepared_ahead_and_starts_while_an_upload_waits() {
         grid.state().display()
     );
     grid.wait_for_lines("started", 1, SHORT_TIMEOUT);
-    until("the second task has its input", SHORT_TIMEOUT, || {
-        grid.shell(&copies).stdout.trim() == "2"
+    until("the other tasks have their inputs", SHORT_TIMEOUT, || {
+        grid.shell(&copies).stdout.trim() == "3"
     });
+    assert_eq!(grid.job(id)["tasks"]["queued"], 2);
 
     // Without S3, the first task can't upload and the second could not download.
     relay.set(Some(Outage::Refused));
@@ -175,17 +176,18 @@ fn the_next_task_is_prepared_ahead_and_starts_while_an_upload_waits() {
     assert_eq!(grid.job(id)["tasks"]["succeeded"], 0);
     relay.set(None);
 
-    let has_task = |state: &str| grid.job(id)["tasks"][state] == 1;
-    until("the last task is parked", SHORT_TIMEOUT, || {
-        has_task("succeeded") && has_task("running") && has_task("leased")
-    });
     grid.millgrid(["job", "hold", &id.to_string()]).ok();
-    until("the hold recalls it", SHORT_TIMEOUT, || has_task("queued"));
+    until(
+        "the hold drops the last task's input",
+        SHORT_TIMEOUT,
+        || grid.shell(&copies).stdout.trim() == "1",
+    );
 
     grid.millgrid(["job", "release", &id.to_string()]).ok();
     finish(1);
     finish(2);
     grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.lines("started"), ["0", "1", "2"]);
+    assert!(grid.tasks(id).iter().all(|task| task["attempt"] == 1));
     assert_eq!(grid.get("ahead/2/out").as_deref(), Some("staged\n"));
 }

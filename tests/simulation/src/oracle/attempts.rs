@@ -23,6 +23,7 @@ impl Oracle {
         if self.truths.insert(key, None).is_some() {
             self.violated("I4", format!("attempt {key} was started twice"));
         }
+        self.check_start(task);
         self.check_barrier(key);
         self.check_revision(task);
         // A retry gives a task, and whatever waits for it, a new life.
@@ -187,10 +188,6 @@ impl Oracle {
                 self.violated("I11", detail);
             }
         }
-    }
-
-    pub(crate) fn was_started(&self, key: Key) -> bool {
-        self.truths.contains_key(&key)
     }
 
     /// The total number of a task's starts.

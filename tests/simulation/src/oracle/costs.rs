@@ -21,7 +21,7 @@ const ERROR_NANOS: f64 = 100.0;
 /// The budget that exists only in the copies of [`charged_up`].
 const PROBE: &str = "probe";
 
-/// The prices that operators have set, and the attempts that hold a lease.
+/// The prices that operators have set, and the attempts that hold a slot or wait for one.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// By pool: the billionths that a machine costs in a millisecond.
@@ -202,11 +202,14 @@ impl Ledger {
         let is_leased = |session: u64, key| {
             state.holds(session, &key) && state.publication(session, &key).is_none()
         };
+        // The charge ends with the exit of a successful process, although its lease goes on.
         let is_over = |key: &Key| {
-            !state
-                .sessions_of(key.job)
-                .iter()
-                .any(|session| is_leased(*session, (*key).into()))
+            let is_exit = |event: &Event| matches!(event, Event::AttemptExited { key: of, .. } if Key::from(*of) == *key);
+            let sessions = state.sessions_of(key.job);
+            events.iter().any(is_exit)
+                || !sessions
+                    .iter()
+                    .any(|session| is_leased(*session, (*key).into()))
         };
         for key in self
             .attempts
@@ -304,6 +307,7 @@ fn reported_run_ms(commands: &[&Command], key: Key) -> Option<u64> {
     items
         .filter_map(|item| item.item.as_ref())
         .find_map(|item| match item {
+            Item::Exited(exited) => (exited.end_time_ms - exited.start_time_ms).try_into().ok(),
             Item::Ended(ended) if ended.start_time_ms > 0 => {
                 (ended.end_time_ms - ended.start_time_ms).try_into().ok()
             }

@@ -1,5 +1,5 @@
 //! A shared grid: pools under a shared limit, multi-node jobs, tiers, a guarantee, a queue limit, nested submits, budgets,
-//! cost limits, retries, outboxes, a memory limit, cordons, agent restarts, failovers, a schedule and tasks without time
+//! cost limits, staged arrays, retries, outboxes, a memory limit, cordons, agent restarts, failovers, a schedule and tasks without time
 //! limits, all in every seed. Module `audit` watches the jobs that wait.
 
 mod audit;
@@ -95,6 +95,8 @@ fn unexercised(world: &World) -> Vec<&'static str> {
         ("a job reaches its cost limit", figures.cost_stops),
         ("a later revision runs", figures.revised),
         ("a job waits again", figures.waited_again),
+        ("a hinted task starts", figures.used_hints),
+        ("an upload gives up its slot", figures.exits),
         ("a job is removed", figures.removed),
         ("an end is sent after a change", figures.sent_after_change),
         ("memory is short", world.oracle.state.moved_jobs()),

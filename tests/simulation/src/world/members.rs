@@ -201,6 +201,11 @@ impl World {
                 self.watch.granted(worker, self.now_us);
             }
         }
+
+        let processes = self.workers.iter().flat_map(|one| one.processes.values());
+        self.oracle
+            .check_grants_against(processes.map(|process| &*process.task));
+
         if self.oracle.state.settled_segments() > settled {
             self.check_segments();
         }

@@ -2,9 +2,8 @@
 //! there (L4). Both are checked ten times a second, while no fault excuses them. No fault excuses a process that outlives
 //! its session's deadline (I4).
 
-use proto::v1::{JobState, Reason, WaitReason, WorkerState};
+use proto::v1::{JobState, Reason, WaitReason};
 use scheduler::{Cursor, Instruction, JobFilter};
-use worker_core::Key;
 
 use super::{Event, World};
 use crate::member::Member;
@@ -14,8 +13,6 @@ const CHECK_INTERVAL_US: u64 = 100_000;
 const SETTLED_US: u64 = 10_000_000;
 /// A worker is idle for so long at most while something may start there.
 const IDLE_US: u64 = 2_000_000;
-/// A worker is idle for so long at most while a task is parked on another. That task may be staging in its slot already.
-const PARKED_US: u64 = 6_000_000;
 /// The time a new and a settled leader may keep a silent session, with a margin for a tick, a round and an entry.
 const FAILOVER_US: u64 = 62_000_000;
 const EXPIRY_US: u64 = 37_000_000;
@@ -38,8 +35,6 @@ struct Observed {
     well_since_us: u64,
     /// The time since which the worker has been idle although a task could have started on it at every check.
     idle_since_us: u64,
-    /// Like `idle_since_us`, for a task that is parked on another worker.
-    passed_over_since_us: u64,
 }
 
 impl Watch {
@@ -61,7 +56,6 @@ impl Watch {
     /// Notes a grant to a worker.
     pub(super) fn granted(&mut self, worker: usize, now_us: u64) {
         self.workers[worker].idle_since_us = now_us;
-        self.workers[worker].passed_over_since_us = now_us;
     }
 }
 
@@ -82,7 +76,6 @@ impl World {
         if !self.is_audited {
             self.check_idle();
         }
-        self.check_parked();
         self.check_deadlines();
         self.drive_spending();
     }
@@ -228,76 +221,6 @@ impl World {
                 return self.oracle.violated("L4", detail);
             }
         }
-    }
-
-    /// L4: no worker idles while a task that it could run is parked on another.
-    fn check_parked(&mut self) {
-        for worker in 0..self.workers.len() {
-            let Some(key) = self.parked_away_from(worker) else {
-                self.watch.workers[worker].passed_over_since_us = self.now_us;
-                continue;
-            };
-
-            if self.now_us > self.watch.workers[worker].passed_over_since_us + PARKED_US {
-                let name = &self.workers[worker].name;
-                let detail = format!("{name} stays idle while {key} is parked on another worker");
-                return self.oracle.violated("L4", detail);
-            }
-        }
-    }
-
-    /// An attempt that is parked on a similar worker while this one has nothing to do.
-    fn parked_away_from(&self, idle: usize) -> Option<Key> {
-        let state = &self.oracle.state;
-        let one = &self.workers[idle];
-
-        // While nothing is queued, no capacity is reserved.
-        if !one.processes.is_empty() || state.backlog().queued_tasks > 0 {
-            return None;
-        }
-        if !state
-            .instructions_of(self.settled_session(idle)?)
-            .is_empty()
-        {
-            return None;
-        }
-        if state.worker(&one.name)?.state() != WorkerState::Ready {
-            return None;
-        }
-
-        (0..self.workers.len())
-            .filter(|at| {
-                let other = &self.workers[*at];
-                other.pool == one.pool && other.capacity.cpu_milli <= one.capacity.cpu_milli
-            })
-            .filter_map(|at| self.settled_session(at))
-            .find_map(|session| self.parked_on(session))
-    }
-
-    /// The session of a worker that no fault has affected for a while.
-    fn settled_session(&self, worker: usize) -> Option<u64> {
-        let well_since_us = self.watch.workers[worker].well_since_us;
-        if self.now_us < well_since_us.max(self.watch.calm_since_us) + SETTLED_US {
-            return None;
-        }
-        Some(self.workers[worker].keeper.standing()?.session)
-    }
-
-    /// An attempt that is parked on a session, and has not started.
-    pub(crate) fn parked_on(&self, session: u64) -> Option<Key> {
-        let state = &self.oracle.state;
-
-        for instruction in state.instructions_of(session) {
-            if let Instruction::Grant {
-                key, ahead: true, ..
-            } = instruction
-                && state.parks(key.job_id)
-                && !self.oracle.was_started(key.into())
-            {
-                return Some(key.into());
-            }
-        }
-        None
     }
 
     /// A job of which a task waits that might start on this worker, which has nothing to do.

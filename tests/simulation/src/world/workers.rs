@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::internal::{Caller, Entry, WorkerReport, call_request, command};
 use proto::v1::{
     AttemptKey, Ended, Launch, Manifest, ManifestEntry, NodeReady, Report, ReportItem, Role,
-    coordinator_message::Message as ToWorker, report_item::Item,
+    report_item::Item,
 };
 use worker_core::{
     End, Exit, Input, KeptSession, Key, Task,
@@ -25,7 +25,7 @@ use crate::{
 /// The time between asking a process to end and killing it; too short for some processes.
 const GRACE_MS: u64 = 2_000;
 /// The latency of a message from the keeper to the agent.
-const SOCKET_US: u64 = 100;
+pub(super) const SOCKET_US: u64 = 100;
 
 impl World {
     pub(crate) fn kill_agent(&mut self, worker: usize) {
@@ -127,8 +127,8 @@ impl World {
     }
 
     pub(super) fn tell_worker(&mut self, worker: usize, mut input: Input) {
-        if self.plant == Some(Plant::RecallsLost) {
-            drop_recalls(&mut input);
+        if self.plant == Some(Plant::Parking) {
+            self.park_grants(worker, &mut input);
         }
         self.workers[worker].scratch.note_input(&input);
         if let Input::NodeReady { key, .. } = &input {
@@ -166,10 +166,12 @@ impl World {
                 let standing = KeptSession { session, connection, deadline_ms };
                 self.tell_keeper(worker, |keeper, now| keeper.set_session(standing, now));
             }
-            Wanted::Prepare { task }
-            | Wanted::PrepareAhead { task, .. }
-            | Wanted::PrepareAfterCleanup { task }
-            | Wanted::ConfirmSecrets { task } => {
+            Wanted::Prefetch { task, .. } => self.prefetch(worker, task.key),
+            Wanted::DropPrefetch { key } => _ = self.workers[worker].prefetches.remove(&key),
+            Wanted::Prepare { task } | Wanted::PrepareAfterCleanup { task } => {
+                let is_prefetched = self.workers[worker].prefetches.remove(&task.key);
+                self.figures.used_hints += u64::from(is_prefetched);
+
                 let delay_us = self.random.skewed(2_000_000);
                 let result = if self.random.chance(30) && !matches!(self.workload, Workload::Scripted) {
                     let cause = proto::v1::Cause::StageIn;
@@ -241,7 +243,6 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
             | Wanted::BreakOff { .. }
             | Wanted::BreakOffPublish { .. }
 | Wanted::DeleteCheckpoints { .. }
-            | Wanted::Clear { .. }
             | Wanted::Discard { .. }
             | Wanted::ReadLog { .. }
             | Wanted::Feed { .. }
@@ -254,7 +255,15 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         }
     }
 
-    fn tell_after(&mut self, delay_us: u64, worker: usize, input: Input) {
+    fn prefetch(&mut self, worker: usize, key: Key) {
+        self.workers[worker].prefetches.insert(key);
+
+        let delay_us = self.random.skewed(2_000_000);
+        let has_succeeded = !self.random.chance(30);
+        self.tell_after(delay_us, worker, Input::Prefetched { key, has_succeeded });
+    }
+
+    pub(super) fn tell_after(&mut self, delay_us: u64, worker: usize, input: Input) {
         let incarnation = self.workers[worker].incarnation;
         self.after(
             delay_us,
@@ -564,6 +573,7 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
             keeper.leave(&key);
             keeper.ended(key, exit, now);
         });
+        self.unpark_grant(worker);
     }
 
     /// Reports the end of an attempt from a session that is over.
@@ -613,14 +623,5 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         };
         self.members[leader].send_to_replica(replication::Input::Propose(proposal));
         self.drive_member(leader);
-    }
-}
-
-/// Removes the recalls from a coordinator's message.
-fn drop_recalls(input: &mut Input) {
-    if let Input::Received { message, .. } = input
-        && let Some(ToWorker::Instructions(instructions)) = &mut message.message
-    {
-        instructions.recalls.clear();
     }
 }

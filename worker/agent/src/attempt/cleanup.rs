@@ -173,7 +173,7 @@ impl Sweeper {
         }
     }
 
-    /// Deletes a directory of an earlier agent or preparation, likewise. Its name is free at once, since its attempt may be granted again.
+    /// Deletes a directory of an earlier agent, likewise. Its name is free at once, since its attempt may be granted again.
     pub fn sweep_leftover(&self, directory: PathBuf) {
         // No job has the number 0, and the next agent still takes the name for a leftover's.
         let aside = fs::symlink_metadata(&directory).and_then(|found| {

@@ -1,28 +1,23 @@
 //! The part of an attempt's preparation that waits for others: files, inputs, secrets, image and Python environment.
 
 use std::{
-    io, mem,
+    io,
     net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use futures::future::try_join;
-use proto::{
-    archives::PROJECT_PATH,
-    v1::{Cause, Input},
-};
 use tokio::sync::mpsc;
 use worker_core::{AttemptError, Key, Task};
 
 use crate::{
     attempt::{
         cleanup::WORK,
+        fill::{Fill, Sources},
         fork_server::ForkServer,
-        inputs::TaskInputs,
-        job_outputs,
-        launch::{Plan, Values},
-        prepare::{AttemptPaths, Ready, make_way, staging, system},
+        launch::Plan,
+        prefetch::Prefetch,
+        prepare::{AttemptPaths, Ready, stage_in_error, system},
         secrets::SecretSources,
     },
     core_loop::Event,
@@ -30,9 +25,8 @@ use crate::{
     files,
     image::ImageRequest,
     node::Place,
-    session::{blobs::Blobs, connection::Coordinators},
     stage::{
-        Gate, ResolvedOutput, Stage, StageFailure,
+        ResolvedOutput, StageFailure,
         staged_files::{FilledDirectory, ProjectFiles},
     },
 };
@@ -46,10 +40,7 @@ pub struct Fetch {
     pub image: Option<Arc<ImageRequest>>,
     /// Set for a node of a multi-node job.
     pub network: Option<NodeNetwork>,
-    pub stage: Stage,
-    pub blobs: Blobs,
-    pub grid: Arc<Coordinators>,
-    pub state_dir: PathBuf,
+    pub sources: Sources,
     pub secret_sources: SecretSources,
     pub environments: Arc<Environments>,
     pub events: mpsc::UnboundedSender<Event>,
@@ -65,9 +56,9 @@ pub struct NodeNetwork {
 
 impl Fetch {
     /// Completes the result of [`super::prepare::make`], and returns it as [`Event::Prepared`].
-    pub async fn run(self, ready: Ready) -> Event {
+    pub async fn run(self, ready: Ready, prefetch: Option<Prefetch>) -> Event {
         let work = self.paths.directory.join(WORK);
-        let result = self.complete(&work, ready).await;
+        let result = self.complete(&work, ready, prefetch).await;
 
         let outputs = &self.plan.spec().outputs;
         let has_required_output = outputs.iter().any(|output| !output.optional);
@@ -77,30 +68,40 @@ impl Fetch {
         }
 
         if result.is_ok()
-            && let Some(cached) = self.stage.large_inputs(&self.task, &self.plan, work).await
+            && let Some(cached) = self
+                .sources
+                .stage
+                .large_inputs(&self.task, &self.plan, work)
+                .await
         {
             let _ = self.events.send(Event::Input(cached));
         }
         Event::Prepared(self.task.key, result)
     }
 
-    async fn complete(&self, work: &Path, mut ready: Ready) -> Result<Ready, AttemptError> {
+    async fn complete(
+        &self,
+        work: &Path,
+        mut ready: Ready,
+        prefetch: Option<Prefetch>,
+    ) -> Result<Ready, AttemptError> {
         let key = self.task.key;
         let spec = self.plan.spec();
-        let outputs: Vec<ResolvedOutput> = ready
-            .outputs
-            .iter()
-            .map(|output| ResolvedOutput::new(output, spec.current_staging))
-            .collect();
+        let fill = Fill {
+            task: &self.task,
+            plan: &self.plan,
+            sources: &self.sources,
+            caller: key,
+        };
 
         let server = ready.launch.fork_server.as_ref();
-        let mut project = self.fill(work, &outputs, server).await?;
-        self.restore_checkpoint(work)
-            .await
-            .map_err(stage_in_error)?;
+        let mut project = self.fill(&fill, work, server, prefetch).await?;
         self.hand_over().await?;
 
-        let secrets = self.secret_sources.open(&self.grid, key, spec).await?;
+        let secrets = self
+            .secret_sources
+            .open(&self.sources.grid, key, spec)
+            .await?;
         ready.launch.add(secrets.variables);
 
         if let Some(image) = &self.image {
@@ -126,41 +127,35 @@ impl Fetch {
             ready.place = Some(Box::new(place));
         }
 
-        self.note_staged_files(outputs, project).await?;
+        self.note_staged_files(fill.outputs()?, project).await?;
         Ok(ready)
     }
 
-    /// Places the project, the local files and the inputs; where paths collide, later ones replace earlier ones. Inputs
-    /// are downloaded while the others are placed. Returns the result of [`Self::place_project`].
+    /// Fills the working directory, from a prefetch if that is still good, and restores the checkpoint. Returns those of
+    /// the project's files that may match an output.
     async fn fill(
         &self,
+        fill: &Fill<'_>,
         work: &Path,
-        outputs: &[ResolvedOutput],
         server: Option<&ForkServer>,
+        prefetch: Option<Prefetch>,
     ) -> Result<ProjectFiles, AttemptError> {
-        let spec = self.plan.spec();
-        let wanted = self.plan.inputs(&Values::new(&self.task)?)?;
-        let mut inputs =
-            TaskInputs::find(wanted, spec, self.task.key, &self.grid, &self.blobs).await?;
-        let remote_inputs = mem::take(&mut inputs.remote);
-        let gate = Gate::closed();
+        let prefetched = match prefetch {
+            Some(prefetch) => Box::pin(prefetch.move_to(work, fill)).await,
+            None => None,
+        };
 
-        let placing = Box::pin(async {
-            let project = self.place_project(work, outputs).await?;
-            self.place_local_files(work, server).await?;
+        // The prefetch of a first attempt has made the checkpoint's directory, and there is nothing to restore.
+        let needs_restore = prefetched.is_none() || self.task.key.attempt > 1;
+        let project = match prefetched {
+            Some(project) => project,
+            None => fill.place_all(work, server).await?,
+        };
 
-            let grid_prefix = &self.paths.session_record.grid_prefix;
-            let owner = &self.task.job.owner;
-            inputs.place(work, &self.stage, grid_prefix, owner).await?;
-
-            gate.open();
-            Ok::<_, AttemptError>(project)
-        });
-        // A failed download doesn't interrupt the placing, so a task's error doesn't depend on which is faster.
-        let downloading = async { Ok(self.stage_inputs(work, remote_inputs, &gate).await) };
-
-        let (project, downloaded) = try_join(placing, downloading).await?;
-        downloaded?;
+        if needs_restore {
+            let restored = self.restore_checkpoint(work).await;
+            restored.map_err(stage_in_error)?;
+        }
         Ok(project)
     }
 
@@ -185,90 +180,6 @@ impl Fetch {
         noted.map_err(|error| system("note the task's staged files", &error))
     }
 
-    /// Unpacks the job's project, if it has one, and returns those of its files that may match an output.
-    async fn place_project(
-        &self,
-        work: &Path,
-        outputs: &[ResolvedOutput],
-    ) -> Result<ProjectFiles, AttemptError> {
-        let Some(project) = self.plan.spec().project() else {
-            return Ok(ProjectFiles::default());
-        };
-
-        let grid_prefix = &self.paths.session_record.grid_prefix;
-        self.stage
-            .unpack(work, project, grid_prefix, &self.task.job.owner)
-            .await
-            .map_err(stage_in_error)?;
-
-        // This must come before anything else is staged, so that an input which replaces a file of the project counts
-        // as an input.
-        let found = ProjectFiles::find(work, outputs).await;
-        found.map_err(|error| system("list the project's files", &error))
-    }
-
-    /// Places the job's local files, and then its archives other than the project. The files of its fork server also go
-    /// into the state directory.
-    async fn place_local_files(
-        &self,
-        work: &Path,
-        server: Option<&ForkServer>,
-    ) -> Result<(), AttemptError> {
-        let spec = self.plan.spec();
-        let grid_prefix = &self.paths.session_record.grid_prefix;
-        let owner = &self.task.job.owner;
-
-        if let Some(server) = server {
-            server.settle(&self.state_dir, &self.blobs).await?;
-        }
-
-        for file in &spec.files {
-            if !spec.archives.is_empty() {
-                make_way(work, &file.path);
-            }
-            let is_linked = server.is_some_and(|server| server.share(&self.state_dir, work, file));
-            if !is_linked {
-                self.blobs.place(work, file).await?;
-            }
-        }
-
-        for archive in &spec.archives {
-            if archive.path != PROJECT_PATH {
-                self.stage
-                    .unpack(work, archive, grid_prefix, owner)
-                    .await
-                    .map_err(stage_in_error)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Downloads the inputs with the rights of the job's owner.
-    async fn stage_inputs(
-        &self,
-        work: &Path,
-        wanted: Vec<Input>,
-        gate: &Gate,
-    ) -> Result<(), AttemptError> {
-        let key = self.task.key;
-        let inputs = job_outputs::resolve(&self.grid, &self.stage, key, wanted).await?;
-        if inputs.is_empty() {
-            return Ok(());
-        }
-
-        let session_record = &self.paths.session_record;
-        let owner = &self.task.job.owner;
-        let stage = self
-            .stage
-            .for_owner(&self.grid, session_record, key)
-            .await
-            .map_err(stage_in_error)?;
-        stage
-            .stage_in_after(gate, work, &inputs, &session_record.grid_prefix, owner)
-            .await
-            .map_err(stage_in_error)
-    }
-
     async fn restore_checkpoint(&self, work: &Path) -> Result<(), StageFailure> {
         let Some(checkpoint) = &self.plan.spec().checkpoint else {
             return Ok(());
@@ -282,7 +193,10 @@ impl Fetch {
             key
         };
 
-        let checkpoints = self.stage.checkpoints(&self.paths.session_record, source);
+        let checkpoints = self
+            .sources
+            .stage
+            .checkpoints(&self.paths.session_record, source);
         checkpoints.restore(work, &checkpoint.path).await
     }
 
@@ -320,8 +234,8 @@ impl Fetch {
             wanted: &wanted,
             paths: &self.paths,
             image: ready.image.as_deref(),
-            stage: &self.stage,
-            blobs: &self.blobs,
+            stage: &self.sources.stage,
+            blobs: &self.sources.blobs,
         };
         let provided = Box::pin(self.environments.provide(request, &mut ready.launch)).await?;
 
@@ -333,8 +247,4 @@ impl Fetch {
         ready.environment = Some(provided);
         Ok(())
     }
-}
-
-fn stage_in_error(failure: StageFailure) -> AttemptError {
-    staging(Cause::StageIn, failure)
 }

@@ -206,6 +206,11 @@ pub fn staging(cause: Cause, failure: StageFailure) -> AttemptError {
     }
 }
 
+/// A failure to fetch something as the cause of an attempt's end.
+pub fn stage_in_error(failure: StageFailure) -> AttemptError {
+    staging(Cause::StageIn, failure)
+}
+
 /// A retryable failure of this machine; another worker may do better.
 pub fn system(what: &str, error: &io::Error) -> AttemptError {
     AttemptError {

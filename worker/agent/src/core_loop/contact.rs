@@ -187,7 +187,9 @@ impl Agent {
             }
         }
 
-        if self.core.has_parked_attempts() {
+        // The core decides at once whether the upload may give up its slot.
+        let record = self.records.get(&key);
+        if record.is_some_and(|record| !record.memo.outputs.is_empty()) {
             self.check_headroom();
         }
         self.step(Input::Exited { key, exit });

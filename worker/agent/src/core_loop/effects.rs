@@ -114,11 +114,12 @@ impl Agent {
             }
 
             // The agent's own work for an attempt.
-            Effect::Prepare { task } => self.prepare_if_keeper_can_run(task),
-            Effect::PrepareAhead { task, slots } => self.prepare_ahead(task, slots),
-            Effect::PrepareAfterCleanup { task } => self.prepare(task, DiskAccess::AfterCleanup),
-            Effect::ConfirmSecrets { task } => self.confirm_secrets(task),
-            Effect::Clear { key } => self.clear(key),
+            Effect::Prepare { task } => self.prepare_if_keeper_can_run(task, DiskAccess::AtOnce),
+            Effect::PrepareAfterCleanup { task } => {
+                self.prepare_if_keeper_can_run(task, DiskAccess::AfterCleanup)
+            }
+            Effect::Prefetch { task, sibling } => self.prefetch(task, sibling),
+            Effect::DropPrefetch { key } => drop(self.prefetches.remove(&key)),
             Effect::StageOut { key } => self.stage_out(key),
             Effect::KeepFiles {
                 key,
@@ -197,13 +198,13 @@ impl Agent {
         self.tell_keeper(ToKeeper::SetTimeLimit(SetTimeLimit { key, time_limit_ms }));
     }
 
-    fn prepare_if_keeper_can_run(&mut self, task: Arc<Task>) {
+    fn prepare_if_keeper_can_run(&mut self, task: Arc<Task>, disk: DiskAccess) {
         let takes_input = task.job.spec.as_ref().is_some_and(|spec| spec.takes_input);
         if takes_input && self.old_keeper != OldKeeper::None {
             // That keeper would drop the input. The pause makes the core return the unprepared attempt.
             self.pause_for_old_keeper();
         } else {
-            self.prepare(task, DiskAccess::Full);
+            self.prepare(task, disk);
         }
     }
 

@@ -78,9 +78,6 @@ impl Agent {
         if result.is_err() {
             self.check_disk_space();
         }
-        if self.core.has_parked_attempts() {
-            self.check_headroom();
-        }
 
         let node_report = match &result {
             Ok(ready) => ready.place.as_deref().map(nodes::ready),

@@ -10,7 +10,9 @@ use crate::{
     attempt::{
         destinations::Destinations,
         fetch::{Fetch, NodeNetwork},
+        fill::Sources,
         launch::Plan,
+        prefetch::Prefetch,
         prepare::{self, AttemptPaths, Ready},
         record::{AttemptMemo, Record},
         reuse::Lookup,
@@ -19,16 +21,12 @@ use crate::{
     image::ImageRequest,
     isolation::task_user::TaskUser,
     node::overrides,
-    stage::spare_space,
 };
 
-/// How a preparation treats the disk.
+/// When a preparation may write to the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DiskAccess {
-    /// It takes what it needs.
-    Full,
-    /// It fails if the inputs need more than this.
-    Limited { max_bytes: u64 },
+    AtOnce,
     /// It waits until the files of earlier attempts are deleted.
     AfterCleanup,
 }
@@ -39,6 +37,7 @@ impl Agent {
         let key = task.key;
         let plan = self.launcher.plan(&overrides::job_of(&task));
         let directory = self.spools.directory(key);
+        let prefetch = self.prefetches.remove(&key);
 
         // An attempt that gets no user needs a record too, to be reported and discarded.
         let assigned = self.assign_user(&task, &plan, &directory);
@@ -70,7 +69,7 @@ impl Agent {
         };
 
         if !prepare::is_plain(&plan) {
-            return self.begin_fetch(task, plan, paths, ready, disk);
+            return self.begin_fetch(task, plan, paths, ready, disk, prefetch);
         }
 
         let prepared = Event::Prepared(key, Ok(ready));
@@ -114,6 +113,7 @@ impl Agent {
         paths: AttemptPaths,
         ready: Ready,
         disk: DiskAccess,
+        prefetch: Option<Prefetch>,
     ) {
         let key = task.key;
         let spec = plan.spec();
@@ -140,10 +140,7 @@ impl Agent {
             paths,
             image,
             network,
-            stage: self.stage.clone(),
-            blobs: self.blobs.clone(),
-            grid: Arc::clone(&self.grid),
-            state_dir: self.config.state_dir.clone(),
+            sources: self.sources(),
             secret_sources: SecretSources::new(&self.config),
             environments: Arc::clone(&self.environments),
             events: self.events.clone(),
@@ -151,15 +148,27 @@ impl Agent {
         let preparation = match lookup {
             Some(lookup) => {
                 let earlier = self.earlier_outputs(key, &ready.outputs);
-                let looked_up = lookup.or_prepare(Box::pin(fetch.run(ready))).boxed();
+                let looked_up = lookup
+                    .or_prepare(Box::pin(fetch.run(ready, prefetch)))
+                    .boxed();
                 keep_before_reuse(earlier, looked_up).boxed()
             }
-            None => fetch.run(ready).boxed(),
+            None => fetch.run(ready, prefetch).boxed(),
         };
 
         let preparation = self.with_disk(disk, preparation);
         let checked = self.after_check(task, plan, preparation);
         self.work_on(key, activity, checked, quick);
+    }
+
+    pub(super) fn sources(&self) -> Sources {
+        Sources {
+            stage: self.stage.clone(),
+            blobs: self.blobs.clone(),
+            grid: Arc::clone(&self.grid),
+            session_record: self.session_record.clone(),
+            state_dir: self.config.state_dir.clone(),
+        }
     }
 
     fn with_disk<F: Future<Output = Event>>(
@@ -168,16 +177,12 @@ impl Agent {
         preparation: F,
     ) -> impl Future<Output = Event> + use<F> {
         let cleanup = (disk == DiskAccess::AfterCleanup).then(|| self.sweeper.caught_up());
-        let max_bytes = match disk {
-            DiskAccess::Limited { max_bytes } => max_bytes,
-            DiskAccess::Full | DiskAccess::AfterCleanup => u64::MAX,
-        };
 
         async move {
             if let Some(cleanup) = cleanup {
                 cleanup.await;
             }
-            spare_space::within(max_bytes, preparation).await
+            preparation.await
         }
     }
 

@@ -31,7 +31,7 @@ use crate::{
     machine::{disks::Disks, headroom::Headroom, spot},
     node::Programs,
     session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord},
-    stage::{self, Stage, progress::StagingTracker},
+    stage::{self, Stage, progress::StagingTracker, spare_space::SpareSpace},
     state_dir,
 };
 
@@ -115,6 +115,9 @@ pub(super) fn open(
         task_logs: TaskLogs::start(&config, &staging),
         disks: Disks::new(&[&config.state_dir, &config.scratch]),
         headroom: Headroom::default(),
+        prefetches: BTreeMap::new(),
+        prefetch_count: 0,
+        spare_space: SpareSpace::default(),
         oom_kills: config.is_container.then(OomKills::from_now),
         logged_wait: None,
         reclaim_ms: None,

@@ -10,7 +10,7 @@ use proto::v1::{WorkerMessage, report_item::Item, worker_message::Message};
 use worker_core::Key;
 
 use super::{Agent, Event, failed_files::FailedNode, startup::TASKS};
-use crate::attempt::record::Logs;
+use crate::attempt::{prefetch::Prefetch, record::Logs};
 
 /// Up to this many small files or globs are handled inline, which is faster than waking another thread.
 pub(super) const QUICK_FILES: usize = 8;
@@ -119,7 +119,8 @@ impl Agent {
     /// Deletes the directories of attempts that this agent doesn't know.
     pub(super) fn sweep_leftovers(&self) {
         let known_keys = self.records.keys().chain(self.lingering.keys());
-        let known_names: BTreeSet<String> = known_keys.map(Key::to_string).collect();
+        let mut known_names: BTreeSet<String> = known_keys.map(Key::to_string).collect();
+        known_names.extend(self.prefetches.values().map(Prefetch::directory_name));
 
         let tasks = self.config.state_dir.join(TASKS);
         for parent in [&tasks, &self.config.scratch] {

@@ -82,11 +82,6 @@ impl Spools {
         (length(STDOUT), length(STDERR))
     }
 
-    /// Wakes the readers of an attempt whose directory was moved away, since they watch the old one.
-    pub fn note_new_directory(&self, key: Key) {
-        self.wakeups.wake(key);
-    }
-
     /// The spools are about to be deleted.
     pub fn forget(&self, key: Key) {
         self.lock().remove(&key);

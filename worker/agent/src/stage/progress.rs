@@ -91,9 +91,9 @@ impl StagingTracker {
             .for_each(|work| work.limit.give_up());
     }
 
-    /// The work that has lasted at least [`REPORT_THRESHOLD`]. Call it every few seconds: it also logs failures and forgets
-    /// finished work.
-    pub fn lasting(&self) -> Vec<v1::Staging> {
+    /// The work that has lasted at least [`REPORT_THRESHOLD`], unless `is_hidden` selects its attempt. Call it every few
+    /// seconds: it also logs failures and forgets finished work.
+    pub fn lasting(&self, is_hidden: impl Fn(&Key) -> bool) -> Vec<v1::Staging> {
         let mut works = lock(&self.all);
         works.retain(|work| work.strong_count() > 0);
         let mut works: Vec<Arc<Work>> = works.iter().filter_map(Weak::upgrade).collect();
@@ -103,7 +103,7 @@ impl StagingTracker {
         });
         works
             .iter()
-            .filter(|work| work.since.elapsed() >= REPORT_THRESHOLD)
+            .filter(|work| work.since.elapsed() >= REPORT_THRESHOLD && !is_hidden(&work.key))
             .take(MAX_REPORTED_ATTEMPTS)
             .map(|work| work.tell())
             .collect()
@@ -225,7 +225,7 @@ mod tests {
             tried(Some("S3 answers with 503".to_owned()));
             let entry = WORK.with(Arc::clone);
             assert!(
-                works.lasting().is_empty() || entry.since.elapsed() >= REPORT_THRESHOLD,
+                works.lasting(|_| false).is_empty() || entry.since.elapsed() >= REPORT_THRESHOLD,
                 "it has only begun"
             );
             let told = entry.tell();
@@ -241,7 +241,7 @@ mod tests {
             assert_eq!(entry.tell().activity, "fetches its inputs (8 of 64 MiB)");
         });
         work.await;
-        works.lasting();
+        works.lasting(|_| false);
         assert!(lock(&works.all).is_empty());
         tried(Some("nobody's".to_owned()));
     }

@@ -42,11 +42,11 @@ enum Origin {
 }
 
 /// The files of a shipped project. An input that takes the path of one is another file.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct ProjectFiles(BTreeSet<FileIdentity>);
 
 /// The facts of a file that stay when it changes its owner. The time counts because a file system reuses inodes.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct FileIdentity {
     inode: u64,
     modified_seconds: i64,

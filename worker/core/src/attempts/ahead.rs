@@ -19,8 +19,6 @@ pub(crate) enum ResourceHold {
     None,
     /// The resources that the attempt asks for.
     Held,
-    /// Only the attempt's scratch space, while it is parked.
-    Scratch,
     /// No resources yet: the attempt inherits this predecessor's capacity when the predecessor ends.
     Awaited(Key),
 }
@@ -65,7 +63,6 @@ impl AttemptState {
     pub(super) fn hold(&self) -> ResourceHold {
         match self {
             Self::Waiting { .. } | Self::Reported => ResourceHold::None,
-            Self::Parked { .. } => ResourceHold::Scratch,
             Self::PreparingAhead { after, .. }
             | Self::Ordered { after }
             | Self::Withdrawn { after } => ResourceHold::Awaited(*after),
@@ -170,7 +167,7 @@ impl Attempts {
     fn predecessor_of(&self, key: &Key) -> Option<Key> {
         match self.stage(key)?.hold() {
             ResourceHold::Awaited(predecessor) => Some(predecessor),
-            ResourceHold::None | ResourceHold::Held | ResourceHold::Scratch => None,
+            ResourceHold::None | ResourceHold::Held => None,
         }
     }
 }
@@ -220,12 +217,11 @@ impl Core {
 
     /// Frees the capacity of an attempt that has ended or won't start, or passes it to the successor.
     pub(crate) fn release_capacity(&mut self, key: Key, hold: ResourceHold, resources: &Resources) {
-        let has_passed_on_slot = self.attempts.trailing.remove(&key);
+        let has_freed_slot = self.uploads.end(key, resources);
 
         match hold {
             ResourceHold::None => {}
-            ResourceHold::Scratch => self.slots.give_scratch(resources),
-            ResourceHold::Held if has_passed_on_slot => self.slots.give_scratch(resources),
+            ResourceHold::Held if has_freed_slot => self.slots.give_scratch(resources),
             ResourceHold::Awaited(predecessor) => {
                 self.attempts.successors.remove(predecessor);
                 if let Some(successor) = self.attempts.successors.remove(key) {
@@ -342,9 +338,9 @@ impl Core {
 
         match &attempt.stage {
             AttemptState::Waiting { .. } | AttemptState::Ready { .. } => {}
-            AttemptState::Preparing { .. }
-            | AttemptState::PreparingAhead { .. }
-            | AttemptState::Parked { .. } => self.effects.push(Effect::BreakOff { key }),
+            AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
+                self.effects.push(Effect::BreakOff { key });
+            }
             AttemptState::Ordered { after } => {
                 attempt.stage = AttemptState::Withdrawn { after: *after };
                 self.effects.push(Effect::Withdraw { key });

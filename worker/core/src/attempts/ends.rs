@@ -112,6 +112,7 @@ impl Core {
             }
 
             attempt.stage = AttemptState::StagingOut { exit };
+            self.uploads.begin(key);
             self.effects.push(Effect::StageOut { key });
             return;
         }
@@ -143,11 +144,7 @@ impl Core {
     pub(crate) fn reused(&mut self, key: Key, manifest: Manifest) {
         let is_preparing = matches!(
             self.attempts.stage(&key),
-            Some(
-                AttemptState::Preparing { .. }
-                    | AttemptState::PreparingAhead { .. }
-                    | AttemptState::Parked { .. }
-            )
+            Some(AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. })
         );
         if !is_preparing {
             return;
@@ -233,9 +230,7 @@ impl Core {
 
     /// Ends an attempt whose environment could not be built. The build's output is its log.
     pub(crate) fn build_failed(&mut self, key: Key, failure: AttemptError, logs: Exit) {
-        let Some(AttemptState::Preparing { .. } | AttemptState::Parked { .. }) =
-            self.attempts.stage(&key)
-        else {
+        let Some(AttemptState::Preparing { .. }) = self.attempts.stage(&key) else {
             return;
         };
 
@@ -296,7 +291,7 @@ impl Core {
         let resources = attempt.resources;
 
         attempt.stage = AttemptState::Reported;
-        self.attempts.forget_parked(key);
+        self.drop_hint(key);
         self.release_capacity(key, hold, &resources);
         true
     }
@@ -339,7 +334,7 @@ impl Core {
             return;
         };
         self.ended.insert(key);
-        self.attempts.forget_parked(key);
+        self.drop_hint(key);
 
         let hold = attempt.stage.hold();
         let resources = attempt.resources;
@@ -351,7 +346,6 @@ impl Core {
             }
             AttemptState::Preparing { .. }
             | AttemptState::PreparingAhead { .. }
-            | AttemptState::Parked { .. }
             | AttemptState::Ready { .. } => {
                 self.effects.push(Effect::BreakOff { key });
                 self.release_capacity(key, hold, &resources);

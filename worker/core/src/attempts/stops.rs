@@ -4,7 +4,6 @@ use proto::v1::{Cause, Kill, Resources, report_item::Item};
 
 use super::{
     Attempt, AttemptState, ends::end_without_exit, failed_files::spares_files, limits::Limit,
-    parked::Lookahead,
 };
 use crate::{AttemptError, Core, Effect, Key};
 
@@ -52,10 +51,6 @@ impl Core {
         if let Some(max_grace_ms) = kill.max_grace_ms {
             self.set_bound(key, max_grace_ms);
         }
-
-        if cause == Cause::Preempted {
-            self.return_parked();
-        }
     }
 
     /// Reports the end of a killed attempt whose grant never arrived, or was lost with the previous agent. The grid
@@ -73,7 +68,6 @@ impl Core {
             start: None,
             known_to_keeper: false,
             has_directory: false,
-            lookahead: Lookahead::None,
         };
         self.attempts.all.insert(key, attempt);
 
@@ -93,9 +87,7 @@ impl Core {
             AttemptState::Waiting { .. } | AttemptState::Ready { .. } => {
                 self.end_with(key, stopped_before_start(cause));
             }
-            AttemptState::Preparing { .. }
-            | AttemptState::PreparingAhead { .. }
-            | AttemptState::Parked { .. } => {
+            AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
                 self.effects.push(Effect::BreakOff { key });
                 self.end_with(key, stopped_before_start(cause));
             }
@@ -201,7 +193,6 @@ impl Core {
                 AttemptState::Waiting { .. }
                 | AttemptState::Preparing { .. }
                 | AttemptState::PreparingAhead { .. }
-                | AttemptState::Parked { .. }
                 | AttemptState::Ready { .. }
                 | AttemptState::Reported => {}
             }

@@ -117,7 +117,8 @@ impl State {
         let Some(record) = job.records.get(&ordinal) else {
             return;
         };
-        let Some(lease) = record.lease() else {
+        // After its exit a task costs nothing more, and waits for no child.
+        let Some(lease) = record.lease().filter(|lease| !lease.has_exited) else {
             return;
         };
 

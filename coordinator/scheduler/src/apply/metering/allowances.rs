@@ -97,7 +97,7 @@ impl State {
     fn price_of_unused_share(&self, session: &Session) -> u64 {
         let mut unused_share = WHOLE;
         for (job, _, lease) in self.leases_on(session) {
-            if lease.start_ms.is_some() {
+            if lease.start_ms.is_some() && !lease.has_exited {
                 unused_share = unused_share.saturating_sub(share(job, lease, &session.descriptor));
             }
         }

@@ -100,9 +100,7 @@ impl<'s> Planner<'s> {
                 self.grant_claims(&head, &workers, alternative);
                 ClaimOutcome::Granted
             }
-            None if are_victims_overdue || self.is_taken_by_parked_task(claims) => {
-                self.release_claims(claims)
-            }
+            None if are_victims_overdue => self.release_claims(claims),
             // The victims are still stopping, or a full entry leaves the grant to the next plan.
             Some(_) | None => {
                 self.count_claims(&head, nodes, alternative);
@@ -110,13 +108,6 @@ impl<'s> Planner<'s> {
                 ClaimOutcome::Kept
             }
         }
-    }
-
-    /// Whether a parked task has taken the capacity of one of these claims, so that another victim is needed.
-    fn is_taken_by_parked_task(&self, claims: &[SessionClaim]) -> bool {
-        claims
-            .iter()
-            .any(|one| self.state.has_parked_task_overtaken_claims(one.session))
     }
 
     /// Whether a head could start in the claimed capacity once that is free.

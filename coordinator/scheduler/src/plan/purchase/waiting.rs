@@ -446,7 +446,7 @@ impl<'s> Survey<'s, '_> {
                 && let Some(lease) = job.records.get(ordinal).and_then(|record| record.lease())
             {
                 let service = &mut services[*position];
-                service.running += u64::from(!lease.ahead);
+                service.running += u64::from(lease.holds_slot());
                 service.last_grant_ms = service.last_grant_ms.max(lease.granted_ms);
             }
         }

@@ -93,6 +93,7 @@ impl LimitUsage<'_> {
         match stage {
             Stage::Quota => self.by_owner.end(&end.shape(), end.lease.ahead),
             Stage::Queue => self.by_queue.end(&end.shape(), end.lease.ahead),
+            Stage::Licenses if end.lease.has_exited => {}
             Stage::Licenses => {
                 for (name, in_use) in &mut self.licenses {
                     let freed = licenses_per_task(&end.job.settings.requirements, name);

@@ -77,7 +77,7 @@ impl<'s> RemainingLoad<'s> {
         {
             if let Some(load) = loads
                 .get_mut(&*job.settings.queue)
-                .filter(|_| lease.kill.is_some() || lease.ahead)
+                .filter(|_| lease.kill.is_some() || !lease.holds_slot())
             {
                 load.end(&lease.shape(job.settings.shape()), lease.ahead);
             }
@@ -157,10 +157,10 @@ impl State {
                 .eviction
                 .as_deref()
                 .is_none_or(|stop| stop.claimant == 0);
-        // A lease that was granted ahead has no room to give.
+        // A lease that was granted ahead, or whose process has exited, has no room to give.
         victim
             .leases()
-            .all(|(_, lease)| (lease.kill.is_none() || may_hurry) && !lease.ahead)
+            .all(|(_, lease)| (lease.kill.is_none() || may_hurry) && lease.holds_slot())
             .then_some(victim)
     }
 

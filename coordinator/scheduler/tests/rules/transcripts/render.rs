@@ -229,6 +229,7 @@ fn event(event: &Event) -> Option<String> {
         }
         Event::NodeStarts { session, key: of } => format!("session {session} start {}", key(of)),
         Event::AttemptStarted { key: of, .. } => format!("{} runs", key(of)),
+        Event::AttemptExited { key: of, .. } => format!("{} frees its slot", key(of)),
         Event::AttemptReturned { key: of, .. } => format!("{} returned", key(of)),
         Event::AttemptEnded {
             key: of,

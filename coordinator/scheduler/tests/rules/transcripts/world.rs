@@ -9,7 +9,7 @@ use bytes::Bytes;
 use proto::{
     internal::{AssignPublications, Command, Entry, GrantTasks, Preempt, WorkerReport, command},
     v1::{
-        AttemptKey, Capacity, Cause, Destination, Ended, License, Manifest, ManifestEntry,
+        AttemptKey, Capacity, Cause, Destination, Ended, Exited, License, Manifest, ManifestEntry,
         NodeReady, PublicationFailed, Published, QueueUse, Report, ReportItem, Returned, Started,
         report_item::Item,
     },
@@ -65,7 +65,7 @@ impl World {
         }
         let command = match line.verb() {
             "plan" => self.plan(&line),
-            "ready" | "start" | "end" | "return" | "published" | "publish-failed" => {
+            "ready" | "start" | "exit" | "end" | "return" | "published" | "publish-failed" => {
                 Some(self.report(&line))
             }
             "history" if text == "history" => None,
@@ -196,6 +196,14 @@ impl World {
                     .map_or_else(|| format!("10.0.0.{session}"), str::to_owned),
                 port: line.number("port").unwrap_or(20_000) as u32,
             }),
+            "exit" => {
+                let run_ms = line.get("run").map_or(1000, milliseconds);
+                Item::Exited(Exited {
+                    start_time_ms: now - run_ms as i64,
+                    end_time_ms: now,
+                    run_ms,
+                })
+            }
             "return" => Item::Returned(Returned {}),
             "published" => Item::Published(Published {
                 etags: vec!["etag".to_owned()],

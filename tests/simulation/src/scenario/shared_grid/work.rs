@@ -1,10 +1,10 @@
 //! The random jobs of a shared grid.
 
-use proto::v1::{Constraint, JobSpec};
+use proto::v1::{Checkpoint, Constraint, JobSpec};
 
 use super::{ENDLESS_SECONDS, LIMITED, POOL, array, drivers::DRIVER, task};
 use crate::{
-    client::prost_duration,
+    client::{prost_duration, sweep},
     features::{REQUEUE_EXIT, make_gang},
     oracle::{
         MAX_COST_LABEL,
@@ -79,6 +79,8 @@ pub(super) fn plain_job(number: u64, random: &mut Random) -> JobSpec {
         }
     } else if random.chance(300) {
         spec.array = array(random.between(2, 4));
+    } else if random.chance(300) {
+        spec = staged(spec, random);
     }
     if random.chance(300) {
         let constraint = if random.chance(500) {
@@ -89,6 +91,25 @@ pub(super) fn plain_job(number: u64, random: &mut Random) -> JobSpec {
         spec.constraints.push(constraint);
     }
     spec
+}
+
+/// Turns a job into an array of short tasks with an input and an output, and perhaps a checkpoint.
+fn staged(spec: JobSpec, random: &mut Random) -> JobSpec {
+    let checkpoint = random.chance(300).then(|| Checkpoint {
+        path: "state".to_owned(),
+        interval: None,
+    });
+    let seconds = random.between(1, 4);
+
+    JobSpec {
+        command: vec!["sleep".to_owned(), seconds.to_string()],
+        time_limit: spec
+            .time_limit
+            .map(|_| prost_duration((seconds + 1) * 1_000)),
+        resources: spec.resources,
+        checkpoint,
+        ..sweep(spec, random.between(4, 12))
+    }
 }
 
 pub(super) fn in_pool(pool: &str) -> Constraint {

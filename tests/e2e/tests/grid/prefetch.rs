@@ -1,6 +1,6 @@
-//! Preparing a task ahead changes nothing that the task sees, and takes no disk space that another needs.
+//! Prefetching a task's files changes nothing that the task sees, and takes no disk space that another needs.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use e2e::{CommandLine, Grid, Machine, Options, until};
 
@@ -9,7 +9,7 @@ use crate::SHORT_TIMEOUT;
 const DISK_MIB: u64 = 40;
 
 #[test]
-fn a_parked_task_gets_the_current_secret_and_waits_for_disk_space() {
+fn a_prefetched_task_gets_the_current_secret_and_waits_for_disk_space() {
     let grid = Grid::start(Options {
         workers: 0,
         ..Options::default()
@@ -21,6 +21,49 @@ fn a_parked_task_gets_the_current_secret_and_waits_for_disk_space() {
 
     changed_secret(&grid, &machine);
     large_files(&grid);
+}
+
+#[test]
+fn a_prefetched_task_is_queued_and_reads_the_result_that_is_current_at_its_grant() {
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 2,
+        ..Options::default()
+    });
+    let source = grid.submit_shell(&["--out=value"], "echo {attempt} > value");
+    grid.succeeds(source, SHORT_TIMEOUT);
+
+    let script = format!(
+        "echo $MILLGRID_ATTEMPT $(cat current-value) >> {work}/values; until [ -e {work}/go ]; do sleep 0.05; done",
+        work = grid.work().display()
+    );
+    let input = format!("--in=job:{source}/value:current-value");
+    let reader = grid.submit_shell(&["--array=0-1%1", &input], &script);
+
+    let copies = format!(
+        "find {} -name current-value | wc -l",
+        grid.state().display()
+    );
+    grid.wait_for_lines("values", 1, SHORT_TIMEOUT);
+    until("the second task has its input", SHORT_TIMEOUT, || {
+        grid.shell(&copies).stdout.trim() == "2"
+    });
+    assert_eq!(grid.job(reader)["tasks"]["queued"], 1);
+
+    grid.millgrid(["retry", &source.to_string(), "--wait"]).ok();
+    fs::write(grid.file("go"), "").unwrap();
+
+    grid.succeeds(reader, SHORT_TIMEOUT);
+    assert_eq!(grid.lines("values"), ["1 1", "1 2"]);
+}
+
+/// Whether a worker has a file of this name for a task that it hasn't been granted.
+fn has_prefetched(state: &Path, name: &str) -> bool {
+    let mut directories = fs::read_dir(state.join("tasks")).unwrap().flatten();
+    directories.any(|directory| {
+        let is_prefetch = directory.file_name().to_string_lossy().starts_with("0.");
+        is_prefetch && directory.path().join("work").join(name).exists()
+    })
 }
 
 fn changed_secret(grid: &Grid, machine: &Machine) {
@@ -38,10 +81,9 @@ fn changed_secret(grid: &Grid, machine: &Machine) {
     ];
     let id = grid.submit_shell(&options, &script);
 
-    let parked_input = machine.state().join(format!("tasks/{id}.1.1/work/in"));
     grid.wait_for_lines("values", 1, SHORT_TIMEOUT);
     until("the second task has its input", SHORT_TIMEOUT, || {
-        parked_input.exists() && grid.job(id)["tasks"]["running"] == 1
+        has_prefetched(&machine.state(), "in") && grid.job(id)["tasks"]["running"] == 1
     });
     fs::write(grid.file("key"), "new").unwrap();
     fs::write(grid.file("go"), "").unwrap();

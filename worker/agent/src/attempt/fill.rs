@@ -1,0 +1,193 @@
+//! Fills a working directory with a task's project, local files and inputs: for its attempt, or before its grant.
+
+use std::{
+    mem,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use futures::future::try_join;
+use proto::{archives::PROJECT_PATH, v1::Input};
+use worker_core::{AttemptError, Key, Task};
+
+use crate::{
+    attempt::{
+        fork_server::ForkServer,
+        inputs::TaskInputs,
+        job_outputs,
+        launch::{Plan, Values},
+        prepare::{make_way, stage_in_error, system},
+    },
+    session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord},
+    stage::{Gate, ResolvedOutput, Stage, staged_files::ProjectFiles},
+};
+
+/// The places from which tasks' files come.
+pub struct Sources {
+    /// Access to S3 with the worker's own rights.
+    pub stage: Stage,
+    pub blobs: Blobs,
+    pub grid: Arc<Coordinators>,
+    pub session_record: SessionRecord,
+    pub state_dir: PathBuf,
+}
+
+/// The files of one task.
+pub struct Fill<'a> {
+    pub task: &'a Task,
+    pub plan: &'a Plan,
+    pub sources: &'a Sources,
+    /// The attempt in whose name the grid is asked: the task's own, or a running one of the same job.
+    pub caller: Key,
+}
+
+impl Fill<'_> {
+    /// Places the project, the local files and the inputs; where paths collide, later ones replace earlier ones. Inputs
+    /// are downloaded while the others are placed. Returns the result of [`Self::place_project`].
+    pub async fn place_all(
+        &self,
+        work: &Path,
+        server: Option<&ForkServer>,
+    ) -> Result<ProjectFiles, AttemptError> {
+        let outputs = self.outputs()?;
+        let mut inputs = self.inputs().await?;
+        let remote_inputs = mem::take(&mut inputs.remote);
+        let gate = Gate::closed();
+
+        let placing = Box::pin(async {
+            let project = self.place_project(work, &outputs).await?;
+            self.place_local_files(work, server).await?;
+
+            let grid_prefix = &self.sources.session_record.grid_prefix;
+            let owner = &self.task.job.owner;
+            inputs
+                .place(work, &self.sources.stage, grid_prefix, owner)
+                .await?;
+
+            gate.open();
+            Ok::<_, AttemptError>(project)
+        });
+        // A failed download doesn't interrupt the placing, so a task's error doesn't depend on which is faster.
+        let downloading = async { Ok(self.stage_inputs(work, remote_inputs, &gate).await) };
+
+        let (project, downloaded) = try_join(placing, downloading).await?;
+        downloaded?;
+        Ok(project)
+    }
+
+    /// The task's inputs, sorted by where they come from.
+    pub async fn inputs(&self) -> Result<TaskInputs, AttemptError> {
+        let Sources { grid, blobs, .. } = self.sources;
+        let wanted = self.plan.inputs(&Values::new(self.task)?)?;
+        TaskInputs::find(wanted, self.plan.spec(), self.caller, grid, blobs).await
+    }
+
+    /// The task's outputs, with their placeholders replaced.
+    pub fn outputs(&self) -> Result<Vec<ResolvedOutput>, AttemptError> {
+        let current_staging = self.plan.spec().current_staging;
+        let outputs = self.plan.outputs(&Values::new(self.task)?)?;
+
+        let resolved = outputs
+            .iter()
+            .map(|output| ResolvedOutput::new(output, current_staging));
+        Ok(resolved.collect())
+    }
+
+    /// Access to S3 with the rights of the job's owner.
+    pub async fn owner_stage(&self) -> Result<Stage, AttemptError> {
+        let Sources {
+            stage,
+            grid,
+            session_record,
+            ..
+        } = self.sources;
+
+        let narrowed = stage.for_owner(grid, session_record, self.caller).await;
+        narrowed.map_err(stage_in_error)
+    }
+
+    /// Unpacks the job's project, if it has one, and returns those of its files that may match an output.
+    async fn place_project(
+        &self,
+        work: &Path,
+        outputs: &[ResolvedOutput],
+    ) -> Result<ProjectFiles, AttemptError> {
+        let Some(project) = self.plan.spec().project() else {
+            return Ok(ProjectFiles::default());
+        };
+
+        let grid_prefix = &self.sources.session_record.grid_prefix;
+        self.sources
+            .stage
+            .unpack(work, project, grid_prefix, &self.task.job.owner)
+            .await
+            .map_err(stage_in_error)?;
+
+        // This must come before anything else is staged, so that an input which replaces a file of the project counts
+        // as an input.
+        let found = ProjectFiles::find(work, outputs).await;
+        found.map_err(|error| system("list the project's files", &error))
+    }
+
+    /// Places the job's local files, and then its archives other than the project. The files of its fork server also go
+    /// into the state directory.
+    async fn place_local_files(
+        &self,
+        work: &Path,
+        server: Option<&ForkServer>,
+    ) -> Result<(), AttemptError> {
+        let spec = self.plan.spec();
+        let grid_prefix = &self.sources.session_record.grid_prefix;
+        let owner = &self.task.job.owner;
+
+        if let Some(server) = server {
+            server
+                .settle(&self.sources.state_dir, &self.sources.blobs)
+                .await?;
+        }
+
+        for file in &spec.files {
+            if !spec.archives.is_empty() {
+                make_way(work, &file.path);
+            }
+            let is_linked =
+                server.is_some_and(|server| server.share(&self.sources.state_dir, work, file));
+            if !is_linked {
+                self.sources.blobs.place(work, file).await?;
+            }
+        }
+
+        for archive in &spec.archives {
+            if archive.path != PROJECT_PATH {
+                self.sources
+                    .stage
+                    .unpack(work, archive, grid_prefix, owner)
+                    .await
+                    .map_err(stage_in_error)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Downloads the inputs with the rights of the job's owner.
+    async fn stage_inputs(
+        &self,
+        work: &Path,
+        wanted: Vec<Input>,
+        gate: &Gate,
+    ) -> Result<(), AttemptError> {
+        let Sources { stage, grid, .. } = self.sources;
+        let inputs = job_outputs::resolve(grid, stage, self.caller, wanted).await?;
+        if inputs.is_empty() {
+            return Ok(());
+        }
+
+        let grid_prefix = &self.sources.session_record.grid_prefix;
+        let owner = &self.task.job.owner;
+        self.owner_stage()
+            .await?
+            .stage_in_after(gate, work, &inputs, grid_prefix, owner)
+            .await
+            .map_err(stage_in_error)
+    }
+}

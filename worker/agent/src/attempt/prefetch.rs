@@ -1,0 +1,179 @@
+//! The files of a hinted task, fetched before its grant into a directory that no task can reach.
+//!
+//! The grant renames that directory. The task's user, secrets, image, environment, reuse and earlier checkpoints all wait
+//! for the grant.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use tokio::task::JoinHandle;
+use worker_core::{AttemptError, Key, Task};
+
+use crate::{
+    attempt::{
+        cleanup::{Sweeper, WORK},
+        fill::{Fill, Sources},
+        job_outputs,
+        launch::Plan,
+        prepare::{stage_in_error, system},
+    },
+    stage::{InputVersion, ResolvedInput, spare_space::Share, staged_files::ProjectFiles},
+};
+
+/// A prefetch that is under way or done. Dropping it breaks it off, and deletes its files.
+#[derive(Debug)]
+pub struct Prefetch {
+    running: AbortOnDrop,
+    directory: PrefetchDirectory,
+    space: Share,
+}
+
+/// `STATE_DIR/tasks/0.NUMBER.1`. No job has the number 0, and the next agent takes the name for a leftover's.
+#[derive(Debug)]
+pub struct PrefetchDirectory {
+    path: PathBuf,
+    sweeper: Sweeper,
+}
+
+/// The result of a successful prefetch.
+#[derive(Debug)]
+pub struct Prefetched {
+    project: ProjectFiles,
+    /// The task's inputs just before they were fetched.
+    versions: Versions,
+}
+
+/// The facts about a task's inputs that must be current at its grant. Other changes go unnoticed for as long as a
+/// prefetch lives.
+#[derive(Debug, PartialEq, Eq)]
+struct Versions {
+    /// The objects behind `job:` inputs, since the time of the grant decides whether a result is out of date.
+    listed: Vec<ResolvedInput>,
+    /// Tables of rows, and for a job with `reuse` all objects, since its key must describe what the task reads.
+    contents: Vec<InputVersion>,
+}
+
+#[derive(Debug)]
+struct AbortOnDrop(JoinHandle<Option<Prefetched>>);
+
+/// Fetches a task's files into `work`, which doesn't exist yet. `sibling` is a running attempt of the same job.
+pub async fn fetch(
+    task: &Task,
+    plan: &Plan,
+    sources: &Sources,
+    sibling: Key,
+    work: &Path,
+) -> Result<Prefetched, AttemptError> {
+    let fill = Fill {
+        task,
+        plan,
+        sources,
+        caller: sibling,
+    };
+    make_directories(work).map_err(|error| system("make a directory", &error))?;
+
+    let versions = Versions::of(&fill).await?;
+    let project = fill.place_all(work, None).await?;
+
+    // A first attempt has no checkpoint. Its restore only checks the worker's access, which takes a round trip.
+    if let Some(checkpoint) = &plan.spec().checkpoint
+        && task.key.attempt == 1
+    {
+        let checkpoints = sources.stage.checkpoints(&sources.session_record, task.key);
+        let restored = checkpoints.restore(work, &checkpoint.path).await;
+        restored.map_err(stage_in_error)?;
+    }
+
+    Ok(Prefetched { project, versions })
+}
+
+/// Makes `work` and its parent. Neither may exist, as a leftover of an earlier agent would.
+fn make_directories(work: &Path) -> std::io::Result<()> {
+    work.parent().map_or(Ok(()), fs::create_dir)?;
+    fs::create_dir(work)
+}
+
+impl Prefetch {
+    pub fn new(
+        running: JoinHandle<Option<Prefetched>>,
+        directory: PrefetchDirectory,
+        space: Share,
+    ) -> Self {
+        Self {
+            running: AbortOnDrop(running),
+            directory,
+            space,
+        }
+    }
+
+    /// The name of its directory among those of the attempts.
+    pub fn directory_name(&self) -> String {
+        let name = self.directory.path.file_name().unwrap_or_default();
+        name.to_string_lossy().into_owned()
+    }
+
+    /// Waits for the files, and makes them the attempt's empty working directory. Returns those of the project's files that
+    /// may match an output; `None` if the attempt must fetch its files itself.
+    pub async fn move_to(self, work: &Path, fill: &Fill<'_>) -> Option<ProjectFiles> {
+        let Self {
+            mut running,
+            directory,
+            space,
+        } = self;
+        // The task is granted, so it may take the space that it needs.
+        drop(space);
+
+        let prefetched = (&mut running.0).await.ok()??;
+        if Versions::of(fill).await.ok()? != prefetched.versions {
+            return None;
+        }
+
+        fs::rename(directory.work(), work).ok()?;
+        Some(prefetched.project)
+    }
+}
+
+impl PrefetchDirectory {
+    /// Names the directory of this agent's prefetch with this number.
+    pub fn new(tasks: &Path, number: u64, sweeper: Sweeper) -> Self {
+        let path = tasks.join(format!("0.{number}.1"));
+        Self { path, sweeper }
+    }
+
+    pub fn work(&self) -> PathBuf {
+        self.path.join(WORK)
+    }
+}
+
+impl Drop for PrefetchDirectory {
+    fn drop(&mut self) {
+        self.sweeper.sweep(self.path.clone());
+    }
+}
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Versions {
+    async fn of(fill: &Fill<'_>) -> Result<Self, AttemptError> {
+        let sources = fill.sources;
+        let inputs = fill.inputs().await?;
+        let mut contents = inputs.versions();
+
+        let listed =
+            job_outputs::resolve(&sources.grid, &sources.stage, fill.caller, inputs.remote).await?;
+
+        if fill.plan.spec().wants_reuse() {
+            let stage = fill.owner_stage().await?;
+            let grid_prefix = &sources.session_record.grid_prefix;
+            let objects = stage.versions(listed.clone(), grid_prefix).await;
+            contents.extend(objects.map_err(stage_in_error)?);
+        }
+        Ok(Self { listed, contents })
+    }
+}
