@@ -295,8 +295,8 @@ fn examine(
 
 /// Whether any task that was granted from this time on may have got other files than the job's present results.
 fn may_have_changed(job: &SourceJob<'_>, granted_ms: i64) -> bool {
-    let stays_superseded = |reader| job.state.may_stay_superseded(job.id, reader);
-    !job.state.had_ended_by(job.id, granted_ms) || job.reader.is_some_and(stays_superseded)
+    let may_stay_superseded = job.reader.is_some() && job.state.may_stay_superseded(job.id);
+    may_stay_superseded || !job.state.had_ended_by(job.id, granted_ms)
 }
 
 /// The indexes of the `readers` that got other files from `job` than its present results.

@@ -55,12 +55,27 @@ impl Flow {
 
     /// Submits an array of two tasks with these inputs.
     fn submit(&mut self, sources: &[&str]) {
+        self.submit_after(sources, Vec::new());
+    }
+
+    /// Submits a reader of all results of job 1, which waits for any end of that job.
+    fn submit_after_any(&mut self) {
+        let dependency = v1::Dependency {
+            job_id: 1,
+            condition: v1::DependencyCondition::Any.into(),
+            exit_codes: Vec::new(),
+        };
+        self.submit_after(&["job:1/"], vec![dependency]);
+    }
+
+    fn submit_after(&mut self, sources: &[&str], after: Vec<v1::Dependency>) {
         let input = |source: &&str| v1::Input {
             source: (*source).to_owned(),
             path: "in".to_owned(),
             ..v1::Input::default()
         };
         let spec = JobSpec {
+            after,
             inputs: sources.iter().map(input).collect(),
             outputs: vec![v1::Output {
                 glob: "n".to_owned(),
@@ -266,6 +281,26 @@ fn a_task_that_gets_a_superseded_result_is_out_of_date_even_if_the_rerun_fails()
 
     // A job that is submitted after the failure gets only results.
     flow.submit(&["job:1/"]);
+    assert_eq!(flow.listed_for(3, 0, 1), [1]);
+    flow.publish(3, 0, 1);
+    assert_eq!(flow.out_of_date(3), "");
+}
+
+#[test]
+fn a_reader_that_accepts_failures_keeps_its_input_if_it_was_submitted_before_the_retry() {
+    let mut flow = Flow::new();
+    flow.run(1, &[]);
+    flow.submit_after_any();
+    flow.retry(1, 1);
+    flow.submit_after_any();
+    flow.fail(1, 1, 2);
+
+    flow.publish(2, 0, 1);
+    flow.retry(2, 0);
+    flow.publish(2, 0, 2);
+    assert_eq!(flow.listed_for(2, 1, 1), [1, 1]);
+    assert_eq!(flow.out_of_date(2), "[0] by [1], rerun [2]");
+
     assert_eq!(flow.listed_for(3, 0, 1), [1]);
     flow.publish(3, 0, 1);
     assert_eq!(flow.out_of_date(3), "");

@@ -16,8 +16,11 @@ use crate::{
 pub enum Reader {
     /// The job depends on the source's success, so it counts on complete results.
     AfterSuccess,
-    /// The job's dependency accepts a failure of the source, so it takes the results of the tasks that have succeeded.
-    AfterFailure,
+    /// The job's dependency accepts a failure of the source, so it can do without a task that failed.
+    AfterFailure {
+        /// The leader's wall clock at the job's submit.
+        submitted_ms: i64,
+    },
     /// The job doesn't depend on the source.
     Independent {
         /// The leader's wall clock at the job's submit.
@@ -29,6 +32,7 @@ impl State {
     /// The relation of `job` to a job that it reads from.
     pub fn reader(&self, job: u64, source: u64) -> Option<Reader> {
         let job = self.jobs.get(job)?;
+        let submitted_ms = job.created_ms;
         let mut edges = job
             .after()
             .iter()
@@ -36,11 +40,9 @@ impl State {
             .peekable();
 
         Some(if edges.peek().is_none() {
-            Reader::Independent {
-                submitted_ms: job.created_ms,
-            }
+            Reader::Independent { submitted_ms }
         } else if edges.all(accepts_failure) {
-            Reader::AfterFailure
+            Reader::AfterFailure { submitted_ms }
         } else {
             Reader::AfterSuccess
         })
@@ -81,14 +83,13 @@ impl State {
     }
 
     /// Whether a reader may get superseded results of a job even after that job has ended.
-    pub fn may_stay_superseded(&self, job: u64, reader: Reader) -> bool {
+    pub fn may_stay_superseded(&self, job: u64) -> bool {
         let Some(job) = self.jobs.get(job) else {
             return false;
         };
 
         // A rerun of results always adds a revision.
-        let may_have_failed_rerun = job.revision() > 0 && job.state() != JobState::Succeeded;
-        may_have_failed_rerun && reader != Reader::AfterFailure
+        job.revision() > 0 && job.state() != JobState::Succeeded
     }
 }
 
@@ -106,7 +107,9 @@ fn readable_until_ms(job: &Job, ordinal: u32, published: &Published, reader: Rea
 
     let outlasts_failure = match reader {
         Reader::AfterSuccess => true,
-        Reader::AfterFailure => false,
+        Reader::AfterFailure { submitted_ms } => {
+            Some(submitted_ms) <= superseding_retry_ms(job, ordinal, published)
+        }
         Reader::Independent { submitted_ms } => submitted_ms < failed_ms,
     };
     if outlasts_failure {
@@ -114,6 +117,17 @@ fn readable_until_ms(job: &Job, ordinal: u32, published: &Published, reader: Rea
     } else {
         emptied_ms.min(failed_ms)
     }
+}
+
+/// The time of the retry that superseded a publication, or of a later one that came before the task's next attempt.
+fn superseding_retry_ms(job: &Job, ordinal: u32, published: &Published) -> Option<i64> {
+    let latest_ms = withdrawn_ms(job, ordinal, &job.facts(ordinal), published)?;
+    let earliest_ms = published.published_ms.unwrap_or(job.created_ms);
+
+    // Such a retry adds a revision, unless the job has as many as it may.
+    let retries = job.former_revisions().iter().map(|one| one.replaced_ms);
+    let candidates = retries.filter(|wall_ms| (earliest_ms..=latest_ms).contains(wall_ms));
+    Some(candidates.max().unwrap_or(latest_ms))
 }
 
 /// The time at which the task succeeded again without outputs. Older rules record only the grant of that attempt.

@@ -170,8 +170,8 @@ impl Trial {
         }
     }
 
-    /// Checks that a task ran as the test had asked, and that a merge got its source's present results. Only one that
-    /// needs the source's success also gets those that a failed rerun has superseded.
+    /// Checks that a task ran as the test had asked, and that a merge got its source's present results. One that needs
+    /// the source's success, or is older than the retry, also gets those that a failed rerun has superseded.
     fn check_run(&self, run: &Run, job: &Job) {
         let task = &job.tasks[run.stamp.index as usize];
         assert_eq!(run.stamp.parameters, task.parameters, "{run:#?}");
@@ -186,11 +186,15 @@ impl Trial {
             return;
         };
         let source = &self.model.jobs[&source];
-        let expected = if needs_success {
-            source.last_succeeded_files()
-        } else {
-            source.result_files()
-        };
+        let mut expected = source.last_succeeded_files();
+        if !needs_success {
+            // No retry comes between a merge's submit and its first attempt. The model doesn't know when others came.
+            let results = source.result_files();
+            let may_be_older = run.stamp.attempt > 1;
+            expected.retain(|path, _| {
+                results.contains_key(path) || (may_be_older && run.read.contains_key(path))
+            });
+        }
         assert_eq!(run.read, expected, "{run:#?}");
         if source.sweep().is_some() {
             check_table(run.rows.as_deref().unwrap(), source);
