@@ -108,7 +108,7 @@ def test_a_retry_supersedes_results_and_puts_their_readers_out_of_date(
 ) -> None:
     out = tmp_path / "out"
     with client.flow("stale") as flow:
-        script = "printf $V > n; test $V = new || touch extra"
+        script = "test $V != broken || exit 1; printf $V > n; test $V = new || touch extra"
         outputs = {"n": millgrid.Output(), "extra": millgrid.Output(optional=True)}
         step = flow.submit(["sh", "-c", script], sweep={"x": [1]}, env={"V": "old"}, outputs=outputs, name="step")
         inputs = [step.output("n"), step.rows()]
@@ -135,6 +135,9 @@ def test_a_retry_supersedes_results_and_puts_their_readers_out_of_date(
     assert merged.wait(60).explain().out_of_date is None
     merged.fetch(tmp_path / "merged")
     assert tree(tmp_path / "merged") == {"all": "newdirectory,state,row.x\n0,succeeded,1\n"}
+
+    assert step.retry(env={"V": "broken"}).wait(60).state == "failed"
+    assert f"`retry(unfinished=True).wait()` on job {step.id}" in str(merged.explain().out_of_date)
 
 
 @pytest.mark.usefixtures("without_boto3")

@@ -390,6 +390,8 @@ class OutOfDate(_Html):
     rerun_job_ids: tuple[int, ...]
     #: Some tasks couldn't be checked, so more may be out of date.
     incomplete: bool
+    #: The changed jobs whose rerun didn't succeed. They must run again before all others.
+    failed_job_ids: tuple[int, ...] = ()
 
     def __str__(self) -> str:
         if not self.tasks:
@@ -397,6 +399,9 @@ class OutOfDate(_Html):
         tasks = ("at least " if self.incomplete else "") + counted(self.tasks, "task")
         cause = f"they are based on results of {named_jobs(self.changed_job_ids)} that have changed since"
         hint = f'update them with `retry(dependents="all")` on {named_jobs(self.rerun_job_ids)}'
+        if self.failed_job_ids:
+            first = f"`retry(unfinished=True).wait()` on {named_jobs(self.failed_job_ids)}"
+            hint = f"a rerun didn't succeed, so first call {first}, and then {hint}"
         return f"the results of {tasks} are out of date: {cause}; {hint}"
 
     def includes(self, index: int) -> bool:
@@ -407,7 +412,14 @@ class OutOfDate(_Html):
     @classmethod
     def of(cls, one: results.OutOfDate) -> OutOfDate:
         """Converts the protobuf message."""
-        return cls(one.tasks, tuple(one.indexes), tuple(one.changed_job_ids), tuple(one.rerun_job_ids), one.incomplete)
+        return cls(
+            tasks=one.tasks,
+            indexes=tuple(one.indexes),
+            changed_job_ids=tuple(one.changed_job_ids),
+            rerun_job_ids=tuple(one.rerun_job_ids),
+            incomplete=one.incomplete,
+            failed_job_ids=tuple(one.failed_job_ids),
+        )
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,8 @@ pub struct OutOfDate {
     changed_job_ids: Vec<u64>,
     /// The jobs that read those results directly, and are the first to run again.
     rerun_job_ids: Vec<u64>,
+    /// The changed jobs whose rerun didn't succeed, and that must run again before those.
+    failed_job_ids: Vec<u64>,
     /// Whether some tasks couldn't be checked.
     incomplete: bool,
 }
@@ -29,6 +31,7 @@ impl From<v1::OutOfDate> for OutOfDate {
             indexes: found.indexes,
             changed_job_ids: found.changed_job_ids,
             rerun_job_ids: found.rerun_job_ids,
+            failed_job_ids: found.failed_job_ids,
             incomplete: found.incomplete,
         }
     }
@@ -57,11 +60,29 @@ impl OutOfDate {
         } else {
             ""
         };
-        let rerun = Vec::from_iter(self.rerun_job_ids.iter().map(u64::to_string)).join(" ");
+        let cure = self.cure();
 
         format!(
             "the results of {bound}{tasks} are out of date: they are based on results of {changed}{others} that have \
-             changed since; update them with `millgrid retry {rerun} --dependents=all`"
+             changed since; {cure}"
         )
     }
+
+    fn cure(&self) -> String {
+        let rerun = arguments(&self.rerun_job_ids);
+        let update = format!("update them with `millgrid retry {rerun} --dependents=all`");
+        if self.failed_job_ids.is_empty() {
+            return update;
+        }
+
+        let failed = arguments(&self.failed_job_ids);
+        format!(
+            "a rerun didn't succeed, so first run `millgrid retry {failed} --unfinished --wait`, and then {update}"
+        )
+    }
+}
+
+/// Job numbers as the arguments of a command.
+fn arguments(ids: &[u64]) -> String {
+    Vec::from_iter(ids.iter().map(u64::to_string)).join(" ")
 }

@@ -90,24 +90,31 @@ struct Finding {
     indexes: BTreeSet<u64>,
     changed_jobs: BTreeSet<u64>,
     rerun_jobs: BTreeSet<u64>,
+    /// The changed jobs whose rerun has failed.
+    failed_jobs: BTreeSet<u64>,
 }
 
 impl Finding {
-    /// Adds out-of-date tasks with the jobs behind that, unless there are no such tasks.
-    fn add(
-        &mut self,
-        indexes: Vec<u64>,
-        changed_jobs: impl IntoIterator<Item = u64>,
-        rerun_jobs: impl IntoIterator<Item = u64>,
-    ) {
+    /// Adds out-of-date tasks with the jobs behind `cause`, unless there are no such tasks.
+    fn add(&mut self, indexes: Vec<u64>, cause: &Self) {
         if indexes.is_empty() {
             return;
         }
 
         self.indexes.extend(indexes);
-        self.changed_jobs.extend(changed_jobs);
-        self.rerun_jobs.extend(rerun_jobs);
+        self.changed_jobs.extend(&cause.changed_jobs);
+        self.rerun_jobs.extend(&cause.rerun_jobs);
+        self.failed_jobs.extend(&cause.failed_jobs);
     }
+}
+
+/// The times before which a grant got other files of a source than the present ones.
+#[derive(Clone, Copy, Default)]
+struct LastChange {
+    /// Among all tasks that are read.
+    any_ms: Option<i64>,
+    /// Among those whose rerun has failed.
+    failed_ms: Option<i64>,
 }
 
 /// A task that has succeeded.
@@ -172,6 +179,7 @@ fn find(
         indexes: finding.indexes.into_iter().take(MAX_INDEXES).collect(),
         changed_job_ids: finding.changed_jobs.into_iter().collect(),
         rerun_job_ids: finding.rerun_jobs.into_iter().collect(),
+        failed_job_ids: finding.failed_jobs.into_iter().collect(),
         incomplete: budget.is_incomplete,
     }))
 }
@@ -279,15 +287,11 @@ fn examine(
                 .filter(|_| reader.reads_superseded),
         };
         if may_have_changed(&source_job, first_grant_ms) {
-            let changed = readers_of_changed(&source_job, &successes, budget);
-            finding.add(changed, [job], [id]);
+            add_readers_of_changed(&mut finding, id, &source_job, &successes, budget);
         }
         if !upstream.indexes.is_empty() && budget.spend(successes.len()) {
-            finding.add(
-                readers_of_out_of_date(upstream, source, &successes),
-                upstream.changed_jobs.iter().copied(),
-                upstream.rerun_jobs.iter().copied(),
-            );
+            let indexes = readers_of_out_of_date(upstream, source, &successes);
+            finding.add(indexes, upstream);
         }
     }
     finding
@@ -299,32 +303,38 @@ fn may_have_changed(job: &SourceJob<'_>, granted_ms: i64) -> bool {
     may_stay_superseded || !job.state.had_ended_by(job.id, granted_ms)
 }
 
-/// The indexes of the `readers` that got other files from `job` than its present results.
-fn readers_of_changed(job: &SourceJob<'_>, readers: &[Success], budget: &mut Budget) -> Vec<u64> {
+/// Adds the `readers`, which are tasks of job `id`, that got other files from `job` than its present results.
+fn add_readers_of_changed(
+    finding: &mut Finding,
+    id: u64,
+    job: &SourceJob<'_>,
+    readers: &[Success],
+    budget: &mut Budget,
+) {
     let source = job.source;
 
     // Unless each task reads another one, all tasks share one answer.
-    let mut shared_ms = None;
+    let mut shared: Option<LastChange> = None;
 
-    let mut indexes = Vec::new();
     for reader in readers {
         let only = index_read_by(source, reader.index);
-        let changed_ms = match shared_ms {
-            Some(shared_ms) => shared_ms,
-            None => last_change_ms(job, only, budget),
-        };
+        let change = shared.unwrap_or_else(|| last_change(job, only, budget));
         if source.tasks() != SourceTasks::SameIndex {
-            shared_ms = Some(changed_ms);
+            shared = Some(change);
         }
 
-        if changed_ms.is_some_and(|changed_ms| changed_ms > reader.granted_ms) {
-            indexes.push(reader.index);
+        if change.any_ms > Some(reader.granted_ms) {
+            finding.indexes.insert(reader.index);
+            finding.changed_jobs.insert(job.id);
+            finding.rerun_jobs.insert(id);
+        }
+        if change.failed_ms > Some(reader.granted_ms) {
+            finding.failed_jobs.insert(job.id);
         }
         if !budget.spend(1) {
             break;
         }
     }
-    indexes
 }
 
 /// The indexes of the `readers` that take files of an out-of-date task from a source.
@@ -357,8 +367,8 @@ fn index_read_by(source: &Source, reader_index: u64) -> Option<u64> {
     }
 }
 
-/// The time before which a grant got other files of a source than the present ones, among all tasks of its job or `only` one.
-fn last_change_ms(job: &SourceJob<'_>, only: Option<u64>, budget: &mut Budget) -> Option<i64> {
+/// The last change of a source, among all tasks of its job or `only` one.
+fn last_change(job: &SourceJob<'_>, only: Option<u64>, budget: &mut Budget) -> LastChange {
     let SourceJob {
         state,
         id,
@@ -373,8 +383,16 @@ fn last_change_ms(job: &SourceJob<'_>, only: Option<u64>, budget: &mut Budget) -
         }
         ResultChange::Added { wall_ms } => is_read(state, id, ordinal, source).then_some(wall_ms),
     };
-    let ordinals = budget.afford(ordinals(state, id, only));
-    ordinals.filter_map(change_ms).max()
+
+    let mut last = LastChange::default();
+    for ordinal in budget.afford(ordinals(state, id, only)) {
+        let changed_ms = change_ms(ordinal);
+        last.any_ms = last.any_ms.max(changed_ms);
+        if state.has_failed_rerun(id, ordinal) {
+            last.failed_ms = last.failed_ms.max(changed_ms);
+        }
+    }
+    last
 }
 
 /// Whether a source takes any of a task's first outputs. With a placeholder that can't be told, and in a pipeline whose

@@ -182,7 +182,7 @@ impl Flow {
         self.publish(job_id, 1, 1);
     }
 
-    /// A job's out-of-date tasks, the jobs that have changed, and those to run again.
+    /// A job's out-of-date tasks, the jobs that have changed, those to run again, and the failed ones that go first.
     fn out_of_date(&mut self, job_id: u64) -> String {
         let explain = v1::ExplainJobRequest {
             job_id,
@@ -193,8 +193,12 @@ impl Flow {
         };
 
         explanation.out_of_date.map_or_else(String::new, |found| {
+            let failed = match found.failed_job_ids.as_slice() {
+                [] => String::new(),
+                ids => format!(" after {ids:?}"),
+            };
             format!(
-                "{:?} by {:?}, rerun {:?}",
+                "{:?} by {:?}, rerun {:?}{failed}",
                 found.indexes, found.changed_job_ids, found.rerun_job_ids
             )
         })
@@ -256,7 +260,7 @@ fn a_retry_withdraws_a_result_even_if_its_task_never_starts_again() {
         ..v1::CancelJobRequest::default()
     };
     flow.call(Request::CancelJob(cancel)).unwrap();
-    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
+    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2] after [1]");
 }
 
 #[test]
@@ -272,12 +276,12 @@ fn a_task_that_gets_a_superseded_result_is_out_of_date_even_if_the_rerun_fails()
     assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
 
     flow.fail(1, 1, 2);
-    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
+    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2] after [1]");
 
     // The reader's own rerun gets the same files.
     flow.retry(2, 1);
     flow.publish(2, 1, 2);
-    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2]");
+    assert_eq!(flow.out_of_date(2), "[1] by [1], rerun [2] after [1]");
 
     // A job that is submitted after the failure gets only results.
     flow.submit(&["job:1/"]);
@@ -299,11 +303,31 @@ fn a_reader_that_accepts_failures_keeps_its_input_if_it_was_submitted_before_the
     flow.retry(2, 0);
     flow.publish(2, 0, 2);
     assert_eq!(flow.listed_for(2, 1, 1), [1, 1]);
-    assert_eq!(flow.out_of_date(2), "[0] by [1], rerun [2]");
+    assert_eq!(flow.out_of_date(2), "[0] by [1], rerun [2] after [1]");
 
     assert_eq!(flow.listed_for(3, 0, 1), [1]);
     flow.publish(3, 0, 1);
     assert_eq!(flow.out_of_date(3), "");
+}
+
+#[test]
+fn a_failed_rerun_is_named_only_to_the_jobs_that_rest_on_it() {
+    let mut flow = Flow::new();
+    flow.run(1, &[]);
+    flow.run(2, &["job:1.0/n"]);
+    flow.run(3, &["job:1.1/n"]);
+    flow.run(4, &["job:3/"]);
+
+    flow.retry(1, 0);
+    flow.publish(1, 0, 2);
+    flow.retry(1, 1);
+    flow.fail(1, 1, 2);
+    assert_eq!(flow.out_of_date(2), "[0, 1] by [1], rerun [2]");
+    assert_eq!(flow.out_of_date(4), "[0, 1] by [1], rerun [3] after [1]");
+
+    flow.retry(1, 1);
+    flow.publish(1, 1, 3);
+    assert_eq!(flow.out_of_date(4), "[0, 1] by [1], rerun [3]");
 }
 
 #[test]

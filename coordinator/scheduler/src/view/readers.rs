@@ -82,6 +82,17 @@ impl State {
         Some(readable_until_ms(job, ordinal, &published, reader))
     }
 
+    /// Whether a task has published outputs, and has ended without success since.
+    pub fn has_failed_rerun(&self, job: u64, ordinal: u32) -> bool {
+        self.jobs.get(job).is_some_and(|job| {
+            let has_failed = matches!(
+                job.tasks.place(ordinal),
+                TaskPhase::Failed | TaskPhase::Cancelled | TaskPhase::Skipped
+            );
+            has_failed && job.last_published(ordinal).is_some()
+        })
+    }
+
     /// Whether a reader may get superseded results of a job even after that job has ended.
     pub fn may_stay_superseded(&self, job: u64) -> bool {
         let Some(job) = self.jobs.get(job) else {

@@ -191,6 +191,10 @@ fn readers_get_the_earlier_result_during_a_retry_and_after_its_failure() {
 
     assert_eq!(grid.job(during)["out_of_date"]["tasks"], 1);
     assert_eq!(grid.job(after)["out_of_date"]["tasks"], 1);
+
+    let shown = shell(&format!("millgrid explain {after}")).ok().stdout;
+    let first_step = format!("millgrid retry {source} --unfinished");
+    assert!(shown.contains(&first_step), "{shown}");
 }
 
 #[test]

@@ -32,6 +32,9 @@ export function OutOfDate({ job, index }: { job: Job; index?: bigint }) {
           ))}
           {found.changedJobIds.length > NAMED_JOBS && " and others"} that have changed since.
         </p>
+        {found.failedJobIds.length > 0 && (
+          <Command words={["retry", ...found.failedJobIds.map(String), "--unfinished", "--wait"]} />
+        )}
         <Command words={["retry", ...found.rerunJobIds.map(String), "--dependents=all"]} />
       </div>
     </Card>
