@@ -134,17 +134,20 @@ impl Args {
         })
     }
 
-    /// The check of the dependents that goes with the first retry, and that for each later one.
+    /// The check of the other retries that goes with the first one, and that for each later one.
     ///
     /// Jobs that are named are checked all at once. Those that filters select are refused one by one.
     fn checks(&self, chosen: &SelectedJobs) -> (Option<DependentsCheck>, Option<DependentsCheck>) {
-        let Some(scope) = self.dependents else {
-            return (None, None);
-        };
         let is_one_by_one = chosen.by_filter || chosen.jobs.len() > DEPENDENTS_LOOKED_AT;
+        let only_later_jobs = self.dependents.is_none();
+        if only_later_jobs && (is_one_by_one || chosen.jobs.len() == 1) {
+            return (None, None);
+        }
+
         let mut check = DependentsCheck {
-            all: scope == DependentScope::All,
+            all: self.dependents == Some(DependentScope::All),
             later_jobs: Vec::new(),
+            only_later_jobs,
         };
         if is_one_by_one {
             return (Some(check.clone()), Some(check));

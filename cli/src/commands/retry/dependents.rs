@@ -115,12 +115,19 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// Retries the dependents with numbers below `end`, if the command asks for dependents. It goes on after a refusal,
-    /// since a job may also wait for another one that has failed.
+    /// Retries the dependents with numbers below `end`, if the command asks for dependents. One that also waits for
+    /// another failed job is left out. The grid has checked the others, so only a change since then causes a refusal.
     pub async fn retry_dependents_below(&mut self, end: u64) -> Result<(), Failure> {
         while let Some(id) = self.next_dependent().filter(|id| *id < end) {
             match self.retry_dependent(id).await {
                 Ok(()) => {}
+                Err(failure) if is_nothing_to_retry(&failure) => {}
+                Err(failure) if has_reason(&failure, ErrorReason::Dependency) => {
+                    let hint = failure.hint_text();
+                    let warning =
+                        format!("warning: dependent job {id} was not retried: {failure}; {hint}");
+                    self.sender.context.note(&warning);
+                }
                 Err(failure) if failure.is_refusal() => {
                     let is_json = output::is_json(self.sender.context.output.asked());
                     failure.report(is_json, "millgrid retry");
@@ -259,7 +266,11 @@ fn has_finished_tasks(job: &Job) -> bool {
 }
 
 fn is_nothing_to_retry(failure: &Failure) -> bool {
-    matches!(failure, Failure::Grid(error) if error.reason() == ErrorReason::NothingToRetry.as_str())
+    has_reason(failure, ErrorReason::NothingToRetry)
+}
+
+fn has_reason(failure: &Failure, reason: ErrorReason) -> bool {
+    matches!(failure, Failure::Grid(error) if error.reason() == reason.as_str())
 }
 
 /// Job numbers as the words of a command.

@@ -1,14 +1,14 @@
-//! Checks the retries of a job's dependents before the job itself is retried (`docs/design/retries.md`).
+//! Checks all retries of a command, including those of dependents, before the first is made (`docs/design/retries.md`).
 //!
 //! The check takes the same steps as the clients (`cli/src/commands/retry/dependents.rs`), on a copy of the state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, VecDeque};
 
 use proto::{
     ErrorReason,
     internal::{Refusal, RetryTasks},
     limits::{COMPARED_TWINS, DEPENDENTS_LOOKED_AT},
-    v1::{DependentsCheck, IndexRange, TaskState},
+    v1::{DependentsCheck, IndexRange, TaskState, dependents_check::Selection},
 };
 use scheduler::{Feature, Rehearsal};
 
@@ -35,17 +35,17 @@ pub(crate) fn check(
         return Ok(());
     }
 
-    let later_jobs = asked.later_jobs.iter().take(DEPENDENTS_LOOKED_AT);
+    let mut named = Vec::from_iter(asked.later_jobs.iter().take(DEPENDENTS_LOOKED_AT));
+    named.sort_by_key(|job| job.job_id);
+
     let mut series = Series {
         context,
         specs,
         origin,
         first,
-        reruns_all: asked.all,
+        asked,
         rehearsal: Rehearsal::new(context.state()),
-        named: later_jobs
-            .map(|job| (job.job_id, job.ranges.as_slice()))
-            .collect(),
+        named: named.into(),
         skipped: BTreeSet::new(),
         to_rerun: BTreeSet::new(),
         retried: BTreeSet::new(),
@@ -60,12 +60,14 @@ pub(crate) fn check(
         let Some(id) = series.next_job() else {
             break;
         };
-        let Err(refusal) = series.retry_job(id) else {
+        let named = series.take_named(id);
+        let Err(refusal) = series.retry_job(id, named) else {
             continue;
         };
 
         // Failed jobs may be retried one by one, and only the last retry can revive a job that waits for all of them.
-        if !has_reason(&refusal, ErrorReason::Dependency) {
+        let is_left_out = named.is_none() && has_reason(&refusal, ErrorReason::Dependency);
+        if !is_left_out {
             return Err(for_whole_series(refusal, id));
         }
     }
@@ -78,10 +80,10 @@ struct Series<'a> {
     specs: &'a mut Specs,
     origin: &'a CallOrigin,
     first: &'a RetryTasks,
-    reruns_all: bool,
+    asked: &'a DependentsCheck,
     rehearsal: Rehearsal,
-    /// The jobs that the command names and has yet to retry, each with its selected tasks.
-    named: BTreeMap<u64, &'a [IndexRange]>,
+    /// The jobs that the command names and has yet to retry, ascending. A job may be named more than once.
+    named: VecDeque<&'a Selection>,
     /// The dependents whose skipped tasks have yet to be retried.
     skipped: BTreeSet<u64>,
     /// The direct dependents of retried jobs that have yet to wait for them again.
@@ -90,20 +92,26 @@ struct Series<'a> {
     compared_tasks: u64,
 }
 
-impl Series<'_> {
+impl<'a> Series<'a> {
     /// The job whose turn it is; `None` at the end, or if the check has reached its limit.
     fn next_job(&self) -> Option<u64> {
         if self.compared_tasks > MAX_COMPARED_TASKS {
             return None;
         }
 
-        let named = self.named.keys().next();
+        let named = self.named.front().map(|job| &job.job_id);
         let firsts = [named, self.skipped.first(), self.to_rerun.first()];
         firsts.into_iter().flatten().min().copied()
     }
 
-    fn retry_job(&mut self, id: u64) -> Result<(), Refusal> {
-        let named_ranges = self.named.remove(&id);
+    /// The selected tasks of the job whose turn it is, if the command names it.
+    fn take_named(&mut self, id: u64) -> Option<&'a [IndexRange]> {
+        let job = *self.named.front().filter(|job| job.job_id == id)?;
+        self.named.pop_front();
+        Some(job.ranges.as_slice())
+    }
+
+    fn retry_job(&mut self, id: u64, named_ranges: Option<&[IndexRange]>) -> Result<(), Refusal> {
         let waits_again = self.to_rerun.remove(&id);
         self.skipped.remove(&id);
 
@@ -172,10 +180,13 @@ impl Series<'_> {
         let id = retry.job_id;
         self.rehearsal.retry(retry)?;
         self.retried.insert(id);
+        if self.asked.only_later_jobs {
+            return Ok(());
+        }
 
         let state = self.rehearsal.state();
         self.skipped.extend(state.skipped_dependents(id));
-        if self.reruns_all {
+        if self.asked.all {
             let dependents = state.dependents(id).unwrap_or_default();
             self.to_rerun.extend(dependents.direct);
         }

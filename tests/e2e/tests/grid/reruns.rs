@@ -211,9 +211,13 @@ fn a_dependent_that_cannot_run_again_refuses_the_whole_retry() {
         .ok()
         .id();
 
-    // A dependent that also waits for another failed job is no obstacle, or neither job could be retried first.
+    shell(&format!("millgrid retry {first} 99999999"))
+        .exits(3)
+        .complains(&["nothing was retried"]);
+
+    // A dependent that also waits for another failed job is left out, or neither job could be retried first.
     shell(&format!("millgrid retry {first} --env CODE=0 --dependents"))
-        .exits(6)
+        .ok()
         .complains(&[&format!("retry job {second} first")]);
     shell(&format!(
         "millgrid retry {second} --env CODE=0 --dependents"
