@@ -140,6 +140,33 @@ def test_a_retry_supersedes_results_and_puts_their_readers_out_of_date(
     assert f"`retry(unfinished=True).wait()` on job {step.id}" in str(merged.explain().out_of_date)
 
 
+def test_a_running_dependent_refuses_the_whole_retry(client: millgrid.DevClient) -> None:
+    source = client.submit(["true"]).wait(60)
+    dependent = client.submit(["sh", "-c", "echo started; sleep 600"], after=source)
+    next(iter(dependent.logs(follow=True)))
+
+    try:
+        with pytest.raises(millgrid.Conflict, match="nothing was retried"):
+            source.retry(dependents="all")
+    finally:
+        dependent.cancel()
+    assert [(task.state, task.attempt) for task in source.tasks()] == [("succeeded", 1)]
+
+
+def test_a_dependent_of_two_failed_jobs_runs_with_the_second_retry(
+    client: millgrid.DevClient, caplog: pytest.LogCaptureFixture
+) -> None:
+    first = client.submit(["sh", "-c", "test $OK"]).wait(60)
+    second = client.submit(["sh", "-c", "test $OK"]).wait(60)
+    merge = client.submit(["true"], after=[first, second])
+
+    first.retry(env={"OK": "1"}, dependents=True)
+    assert f"dependent job {merge.id} was not retried" in caplog.text
+
+    second.retry(env={"OK": "1"}, dependents=True)
+    assert merge.wait(60).state == "succeeded"
+
+
 @pytest.mark.usefixtures("without_boto3")
 def test_many_results_are_listed_fetched_and_cleaned(client: millgrid.DevClient, tmp_path: Path) -> None:
     async def main() -> None:

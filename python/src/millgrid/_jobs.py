@@ -435,6 +435,7 @@ class Job:
                 had succeeded: they wait for this job again.
         Raises:
             Denied: Only the job's owner may give `ship`, `image` or `env`.
+            Conflict: One of the `dependents` can't run again, e.g. because it is running. Nothing was retried.
         """
         if failed and unfinished:
             raise grammar.refuse("unfinished", "it includes the failed tasks", "give `failed` or `unfinished`")

@@ -16,6 +16,9 @@ from .._text import counted, named_jobs, one_line
 from .._wire import GET_JOB, REVISION_RULES, jobs, request_id
 from .send import NOTHING_TO_RETRY, send
 
+#: The reason of a refusal to retry a job whose dependency can't be met.
+DEPENDENCY = "DEPENDENCY"
+
 
 class Scope(enum.Enum):
     """The tasks of dependent jobs that are retried too."""
@@ -58,8 +61,11 @@ class Retries:
         """Retries a job and the dependents in scope, and warns of the others.
 
         Raises:
-            Refused: The job's retry was refused, or that of a dependent for another reason than its state.
+            Refused: The job's retry was refused, or that of a dependent would be; nothing has changed then. Only a
+                dependent that changes meanwhile is refused alone, and raises after the others were retried.
         """
+        if self._scope is not Scope.NONE:
+            request.check_dependents.CopyFrom(jobs.DependentsCheck(all=self._scope is Scope.ALL))
         self._send(before, request)
 
         refusals = []
@@ -69,8 +75,8 @@ class Retries:
                 self._retry_dependent(job_id)
             except Refused as refusal:
                 logger.warning("millgrid: dependent job %d was not retried: %s", job_id, one_line(refusal.message))
-                # A conflict is usual: the job may also wait for another one that has failed.
-                if not isinstance(refusal, Conflict):
+                # Only the retry of the last failed job can revive a job that waits for several.
+                if refusal.reason != DEPENDENCY:
                     refusals.append(refusal)
 
         self._warn_of_the_rest()
