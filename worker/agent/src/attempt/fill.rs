@@ -177,7 +177,8 @@ impl Fill<'_> {
         gate: &Gate,
     ) -> Result<(), AttemptError> {
         let Sources { stage, grid, .. } = self.sources;
-        let inputs = job_outputs::resolve(grid, stage, self.caller, wanted).await?;
+        let list = || job_outputs::resolve(grid, stage, self.caller, wanted.clone());
+        let inputs = list().await?;
         if inputs.is_empty() {
             return Ok(());
         }
@@ -186,7 +187,7 @@ impl Fill<'_> {
         let owner = &self.task.job.owner;
         self.owner_stage()
             .await?
-            .stage_in_after(gate, work, &inputs, grid_prefix, owner)
+            .stage_in_relisting(gate, work, inputs, list, grid_prefix, owner)
             .await
             .map_err(stage_in_error)
     }

@@ -160,7 +160,7 @@ async fn an_object_is_copied_before_a_later_attempt_of_its_task_overwrites_it() 
 }
 
 #[tokio::test]
-async fn an_input_that_a_rerun_overwrites_comes_from_its_copy_or_gets_another_attempt() {
+async fn an_input_that_a_rerun_overwrites_comes_from_its_copy_or_is_listed_again() {
     let grid = Grid::start().await;
     let own = ResolvedOutput {
         prefix: "s3://dev/ann/".into(),
@@ -191,7 +191,7 @@ async fn an_input_that_a_rerun_overwrites_comes_from_its_copy_or_gets_another_at
             .unwrap()
     };
     let etags = publish(labels(1), "old").await;
-    publish(labels(2), "new").await;
+    let new_etags = publish(labels(2), "new").await;
 
     let stage_in = async |source: String, etag: &str| {
         let inputs = [ResolvedInput {
@@ -211,6 +211,25 @@ async fn an_input_that_a_rerun_overwrites_comes_from_its_copy_or_gets_another_at
     let with_destination = "s3://dev/ann/a".to_owned();
     let failure = stage_in(with_destination, &etags[1]).await.unwrap_err();
     assert!(failure.retryable, "{failure}");
+
+    // The file `in` is left from the first listing, and the new result has no such file.
+    let input = |path: &str, etag: &str| ResolvedInput {
+        source: "s3://dev/ann/a".into(),
+        path: path.into(),
+        etag: Some(etag.to_owned()),
+        job: Some(7),
+    };
+    let former = vec![input("in", &etags[1]), input("both", &etags[1])];
+    let list = || ready(Ok(vec![input("both", &new_etags[1])]));
+    let gate = Gate::closed();
+    gate.open();
+
+    let directory = grid.directory();
+    ann.stage_in_relisting(&gate, &directory, former, list, PREFIX, "ann")
+        .await
+        .unwrap();
+    assert_eq!(fs::read_to_string(directory.join("both")).unwrap(), "new");
+    assert!(!directory.join("in").exists());
 }
 
 #[tokio::test]
