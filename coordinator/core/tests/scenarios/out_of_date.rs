@@ -300,10 +300,12 @@ fn a_reader_that_accepts_failures_keeps_its_input_if_it_was_submitted_before_the
     flow.fail(1, 1, 2);
 
     flow.publish(2, 0, 1);
-    flow.retry(2, 0);
-    flow.publish(2, 0, 2);
     assert_eq!(flow.listed_for(2, 1, 1), [1, 1]);
     assert_eq!(flow.out_of_date(2), "[0] by [1], rerun [2] after [1]");
+
+    // A rerun of the reader accepts the failure.
+    flow.retry(2, 0);
+    assert_eq!(flow.listed_for(2, 0, 2), [1]);
 
     assert_eq!(flow.listed_for(3, 0, 1), [1]);
     flow.publish(3, 0, 1);

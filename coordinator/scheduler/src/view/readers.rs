@@ -18,8 +18,8 @@ pub enum Reader {
     AfterSuccess,
     /// The job's dependency accepts a failure of the source, so it can do without a task that failed.
     AfterFailure {
-        /// The leader's wall clock at the job's submit.
-        submitted_ms: i64,
+        /// The leader's wall clock at the job's submit, or at the last retry that reran its results.
+        since_ms: i64,
     },
     /// The job doesn't depend on the source.
     Independent {
@@ -42,7 +42,9 @@ impl State {
         Some(if edges.peek().is_none() {
             Reader::Independent { submitted_ms }
         } else if edges.all(accepts_failure) {
-            Reader::AfterFailure { submitted_ms }
+            let last_retry = job.former_revisions().last();
+            let since_ms = last_retry.map_or(submitted_ms, |former| former.replaced_ms);
+            Reader::AfterFailure { since_ms }
         } else {
             Reader::AfterSuccess
         })
@@ -118,8 +120,8 @@ fn readable_until_ms(job: &Job, ordinal: u32, published: &Published, reader: Rea
 
     let outlasts_failure = match reader {
         Reader::AfterSuccess => true,
-        Reader::AfterFailure { submitted_ms } => {
-            Some(submitted_ms) <= superseding_retry_ms(job, ordinal, published)
+        Reader::AfterFailure { since_ms } => {
+            Some(since_ms) <= superseding_retry_ms(job, ordinal, published)
         }
         Reader::Independent { submitted_ms } => submitted_ms < failed_ms,
     };
