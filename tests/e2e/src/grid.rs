@@ -150,6 +150,19 @@ impl Grid {
     #[track_caller]
     pub fn start_again(&self, arguments: &[&str]) {
         self.dev("", arguments).ok();
+        self.read_environment();
+    }
+
+    /// Gives this S3 key pair to the processes and commands that start from now on.
+    #[track_caller]
+    pub(crate) fn use_s3_key(&self, access_key: &str, secret_key: &str) {
+        let key_pair = format!("{access_key}\n{secret_key}\n");
+        fs::write(self.state.join("s3-credentials"), key_pair).unwrap();
+        self.read_environment();
+    }
+
+    #[track_caller]
+    fn read_environment(&self) {
         *self.environment.lock().unwrap() = Environment::parse(&self.dev("env", &[]).ok().stdout);
     }
 

@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod bucket;
 mod cluster;
 mod command_line;
 mod disk;
@@ -21,10 +22,12 @@ mod output;
 mod ports;
 mod processes;
 mod programs;
+mod store;
 mod transcript;
 mod uplink;
 mod wait;
 
+pub use bucket::Bucket;
 pub use cluster::{Cluster, NetworkMode};
 pub use command_line::{COORDINATORS, CommandLine};
 pub use document::{check_fields, text, whole};
@@ -38,6 +41,7 @@ pub use outage::{Distance, Outage, S3Relay};
 pub use output::{Finished, Running};
 pub use processes::processes_of;
 pub use programs::{Environment, bare, bare_millgrid, use_programs};
+pub use store::Store;
 pub use transcript::{Block, blocks, matches};
 pub use uplink::Uplink;
 pub use wait::{eventually, until};

@@ -56,18 +56,7 @@ impl Network {
     /// returns `None`.
     #[track_caller]
     pub fn of(names: &[&str]) -> Option<Self> {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        if !Need::NetworkNamespaces.is_met() {
-            return None;
-        }
-
-        sweep();
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        // From here on whatever was made is removed, also when the rest fails.
-        let mut network = Self {
-            name: format!("{PREFIX}{}-{number}", process::id()),
-            hosts: Vec::new(),
-        };
+        let mut network = Self::empty()?;
         let mut make = vec![format!("netns add {}", network.namespace("switch"))];
         make.extend(
             names
@@ -77,6 +66,34 @@ impl Network {
         must(None, &make);
         network.wire(names);
         Some(network)
+    }
+
+    /// Runs `act`, with the threads and processes that it starts, in a namespace that has only a loopback interface. Where
+    /// namespaces aren't permitted, it reports a skip instead.
+    pub fn isolated(act: impl FnOnce() + Send) {
+        let Some(network) = Self::empty() else {
+            return;
+        };
+
+        let namespace = network.namespace("isolated");
+        must(None, &[format!("netns add {namespace}")]);
+        must(Some(&namespace), &["link set dev lo up".to_owned()]);
+        inside(&namespace, act);
+    }
+
+    /// A network without namespaces. Those that get its name are removed with it, also if the rest of the setup fails.
+    fn empty() -> Option<Self> {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        if !Need::NetworkNamespaces.is_met() {
+            return None;
+        }
+
+        sweep();
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        Some(Self {
+            name: format!("{PREFIX}{}-{number}", process::id()),
+            hosts: Vec::new(),
+        })
     }
 
     fn wire(&mut self, names: &[&str]) {
