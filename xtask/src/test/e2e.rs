@@ -11,8 +11,15 @@ use crate::{
 
 const DIRECTORY: &str = "tests/e2e";
 
+/// A directory's name in the cache, and the packages of conda-forge that go there.
+type CondaTool = (&'static str, &'static str);
+
 /// The version of pixi in `packer/install-python.sh`.
-const PIXI: &str = "--no-deps pixi=0.69.0";
+const PIXI: CondaTool = ("pixi", "--no-deps pixi=0.69.0");
+
+/// The object stores, in the versions that `docs/deploy/self-managed.md` names.
+const MINIO: CondaTool = ("minio", "minio-server=2025.01.20.14.49.07");
+const OTHER_STORES: CondaTool = ("stores", "seaweedfs=4.18 garage=2.2.0 rclone=1.73.3");
 
 /// PostgreSQL's package. Its server is not on the PATH, so a script that comes with it stands for it.
 pub const POSTGRES: (&str, &str) = ("pg_ctlcluster", "postgresql");
@@ -60,20 +67,21 @@ pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
     }
     context.tests(
         "e2e",
-        &mut command(context, "grid", MAX_CONCURRENT_TESTS)?,
+        &mut command(context, "grid", MAX_CONCURRENT_TESTS, &[PIXI, MINIO])?,
         libtest::read,
     )
 }
 
 /// Runs the tests that measure times.
 pub fn timed(context: &StepContext) -> anyhow::Result<Tally> {
-    context.tests("timed", &mut command(context, "timed", 1)?, libtest::read)
+    let mut timed = command(context, "timed", 1, &[PIXI])?;
+    context.tests("timed", &mut timed, libtest::read)
 }
 
 /// Runs the slow and heavy tests.
 pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
     container_image(context)?;
-    let mut soak = command(context, "soak", 2)?;
+    let mut soak = command(context, "soak", 2, &[PIXI, OTHER_STORES])?;
     soak.env(
         "MILLGRID_TEST_TOIL_PYTHON",
         Environment::locked(context.workspace, "toil", context.interrupt)?.python,
@@ -91,7 +99,12 @@ fn container_image(context: &StepContext) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn command(context: &StepContext, program: &str, threads: usize) -> anyhow::Result<Command> {
+fn command(
+    context: &StepContext,
+    program: &str,
+    threads: usize,
+    conda_tools: &[CondaTool],
+) -> anyhow::Result<Command> {
     let mut command = context
         .build()?
         .test(DIRECTORY, program)?
@@ -99,15 +112,17 @@ fn command(context: &StepContext, program: &str, threads: usize) -> anyhow::Resu
     let path = env::var_os("PATH").unwrap_or_default();
     // Without PyPI, the tests that need uv skip themselves.
     let uv = context.optional(uv(context));
-    let pixi = context.optional(tools::conda(
-        context.workspace,
-        "pixi",
-        PIXI,
-        context.interrupt,
-    ));
+    let prefixes = conda_tools.iter().filter_map(|(name, packages)| {
+        context.optional(tools::conda(
+            context.workspace,
+            name,
+            packages,
+            context.interrupt,
+        ))
+    });
     let path = env::split_paths(&path)
         .chain(uv)
-        .chain(pixi.map(|prefix| prefix.join("bin")));
+        .chain(prefixes.map(|prefix| prefix.join("bin")));
     command
         .arg(format!("--test-threads={threads}"))
         .env("PATH", env::join_paths(path)?);

@@ -104,6 +104,7 @@ pub const STEPS: &[TestStep] = &[
             e2e::POSTGRES,
             ("tmux", "tmux"),
             ("curl", "curl"),
+            ("openssl", "openssl"),
         ]),
     tests("python", Lane::SecondForeground, python::run)
         .with_programs(GRID)
@@ -156,6 +157,7 @@ pub const SOAK: &[TestStep] = &[
             ("mpicc", "libopenmpi-dev"),
             ("jlink", "default-jdk-headless"),
             ("ssh", "openssh-client"),
+            ("curl", "curl"),
         ]),
     tests("python", Lane::Foreground, python::soak)
         .with_programs(RELEASE)
