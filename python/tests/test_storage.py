@@ -94,3 +94,7 @@ def test_an_array_that_calls_share_is_read_once_for_each_and_sent_once_a_day(mon
         assert len(call.shared) == 1 and not call.buffers and call.size < 1000
     assert read == [large.nbytes] * 3 and len(sent) == 1
     assert [one.nbytes for one in payload.pickled((large, small, middle), {}, "f", shared).buffers] == [middle.nbytes]
+
+
+def test_an_upload_to_another_service_than_aws_asks_for_no_checksum_of_parts(client: millgrid.DevClient) -> None:
+    assert client._storage.client().meta.config.request_checksum_calculation == "when_required"

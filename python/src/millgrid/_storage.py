@@ -66,7 +66,12 @@ class Storage:
                 raise StorageError("S3 needs boto3, which is not installed", hint=hint, reason="NO_BOTO3") from error
             own = self._own_endpoint()
             style = "path" if own or any(os.environ.get(f"AWS_ENDPOINT_URL{end}") for end in ("", "_S3")) else "auto"
-            config = Config(s3={"addressing_style": style}, retries={"mode": "standard", "max_attempts": 5})
+            options: dict[str, Any] = {"retries": {"mode": "standard", "max_attempts": 5}}
+            if style == "path" and "request_checksum_calculation" in Config.OPTION_DEFAULTS:
+                # Garage returns the checksum of boto3's multipart uploads in a form that fails every later download.
+                # Without a checksum, the request's signature covers the body.
+                options["request_checksum_calculation"] = "when_required"
+            config = Config(s3={"addressing_style": style}, **options)
             self._s3 = boto3.client("s3", config=config, **own)
             self._pid = os.getpid()
         return self._s3

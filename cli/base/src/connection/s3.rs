@@ -5,8 +5,8 @@ use std::{
     env,
     error::Error,
     fmt,
-    io::Write,
-    os::unix::fs::PermissionsExt,
+    io::{self, Write},
+    os::unix::fs::{FileExt, PermissionsExt},
     path::Path,
 };
 
@@ -14,9 +14,9 @@ use aws_sdk_s3::{
     Client,
     error::{ProvideErrorMetadata, SdkError},
     operation::get_object::GetObjectOutput,
-    primitives::{ByteStream, Length},
     types::{CompletedMultipartUpload, CompletedPart},
 };
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use millgrid_aws::{
     buckets::{Buckets, status},
@@ -168,21 +168,22 @@ impl Store {
         if size > PART_BYTES {
             return self.put_parts(file, size, metadata, to).await;
         }
-        let put = |client: Client| async move {
-            let body = ByteStream::from_path(file)
-                .await
-                .map_err(SdkError::construction_failure)?;
-            let put = client.put_object().bucket(&to.bucket).key(&to.key);
-            put.set_metadata(Some(metadata.clone()))
-                .body(body)
+
+        let bytes = read_range(file, 0, size).await?;
+        let put = |client: Client| {
+            client
+                .put_object()
+                .bucket(&to.bucket)
+                .key(&to.key)
+                .set_metadata(Some(metadata.clone()))
+                .body(bytes.clone().into())
                 .send()
-                .await
         };
         self.buckets
             .send(&to.bucket, put)
             .await
             .map(drop)
-            .map_err(|error| upload_failure(&error, file, to))
+            .map_err(|error| failure(&error, "write", to))
     }
 
     async fn put_parts(
@@ -254,28 +255,22 @@ impl Store {
             let offset = number * part_bytes;
             let length = part_bytes.min(size - offset);
             let number = number as i32 + 1;
-            let put = |client: Client| async move {
-                let read = ByteStream::read_from()
-                    .path(file)
-                    .offset(offset)
-                    .length(Length::Exact(length))
-                    .build()
-                    .await;
-                let put = client
+            let bytes = read_range(file, offset, length).await?;
+            let put = |client: Client| {
+                client
                     .upload_part()
                     .bucket(&to.bucket)
                     .key(&to.key)
                     .upload_id(id)
-                    .part_number(number);
-                put.body(read.map_err(SdkError::construction_failure)?)
+                    .part_number(number)
+                    .body(bytes.clone().into())
                     .send()
-                    .await
             };
             let put = self
                 .buckets
                 .send(&to.bucket, put)
                 .await
-                .map_err(|error| upload_failure(&error, file, to))?;
+                .map_err(|error| failure(&error, "write", to))?;
             Ok::<_, Failure>(
                 CompletedPart::builder()
                     .part_number(number)
@@ -328,6 +323,8 @@ impl Store {
             })
             .await
         {
+            // SeaweedFS answers for a directory as for an empty object without an ETag.
+            Ok(got) if got.e_tag() == Some("\"\"") => return Err(no_object(from)),
             Ok(got) => return Ok(got),
             Err(error) => error,
         };
@@ -419,15 +416,18 @@ impl<'a> PartialFile<'a> {
     }
 }
 
-fn upload_failure<E: ProvideErrorMetadata + Error + 'static>(
-    error: &SdkError<E>,
-    file: &Path,
-    to: &Location,
-) -> Failure {
-    match (error, error.source()) {
-        (SdkError::ConstructionFailure(_), Some(cause)) => unreadable(file, cause),
-        _ => failure(error, "write", to),
-    }
+/// Reads a request's body into memory. The SDK would stream a file as `aws-chunked`, which Garage refuses over HTTP and
+/// SeaweedFS keeps as the object's `Content-Encoding`.
+async fn read_range(file: &Path, offset: u64, length: u64) -> Result<Bytes, Failure> {
+    let path = file.to_owned();
+    let reading = tokio::task::spawn_blocking(move || -> io::Result<Bytes> {
+        let mut bytes = vec![0; length as usize];
+        std::fs::File::open(path)?.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes.into())
+    });
+
+    let read = reading.await.map_err(|error| unreadable(file, &error))?;
+    read.map_err(|error| unreadable(file, &error))
 }
 
 fn no_object(at: &Location) -> Failure {

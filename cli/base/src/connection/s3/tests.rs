@@ -36,6 +36,8 @@ fn answer(request: &str) -> (&'static str, String) {
         "paid" if request.contains("\nx-amz-request-payer: requester") => {
             ("200 OK", "data".to_owned())
         }
+        "folder" => ("200 OK\r\netag: \"\"", String::new()),
+        "plain" if !request.contains("aws-chunked") => ("200 OK", String::new()),
         "cold" => ("403 Forbidden", error("InvalidObjectState")),
         "empty" if request.contains("list-type=2") => {
             ("200 OK", "<ListBucketResult></ListBucketResult>".to_owned())
@@ -44,8 +46,8 @@ fn answer(request: &str) -> (&'static str, String) {
     }
 }
 
-#[tokio::test]
-async fn every_kind_of_bucket_is_read_or_its_refusal_explained() {
+/// A client of a mock that gives the [`answer`]s.
+async fn mock_client() -> Client {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let access = millgrid_aws::Access {
         endpoint: Some(format!("http://{}", listener.local_addr().unwrap())),
@@ -68,7 +70,24 @@ async fn every_kind_of_bucket_is_read_or_its_refusal_explained() {
             .unwrap();
         }
     });
-    let client = millgrid_aws::connect(access).await;
+    millgrid_aws::connect(access).await
+}
+
+#[tokio::test]
+async fn a_file_goes_up_without_chunked_encoding() {
+    let store = Store {
+        buckets: Buckets::new(mock_client().await, BTreeSet::new()),
+    };
+    // The mock reads no body.
+    let empty = tempfile::NamedTempFile::new().unwrap();
+    let to = Location::parse("s3://plain/x").unwrap().unwrap();
+
+    store.put(empty.path(), &to).await.unwrap();
+}
+
+#[tokio::test]
+async fn every_kind_of_bucket_is_read_or_its_refusal_explained() {
+    let client = mock_client().await;
     for (bucket, pays, expected) in [
         ("far", false, "data"),
         ("public", false, "data"),
@@ -79,6 +98,7 @@ async fn every_kind_of_bucket_is_read_or_its_refusal_explained() {
             false,
             "can't read s3://cold/x: the object is archived in Glacier",
         ),
+        ("folder", false, "there is no object s3://folder/x"),
         ("empty", false, "there is no object s3://empty/x"),
     ] {
         let store = Store {
