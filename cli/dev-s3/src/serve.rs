@@ -4,18 +4,15 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto::Builder,
 };
-use s3s::{
-    auth::SimpleAuth,
-    service::{S3Service, S3ServiceBuilder},
-};
+use s3s::service::{S3Service, S3ServiceBuilder};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
-use crate::{service::Endpoint, store::Store};
+use crate::{access::AccessControl, service::Endpoint, store::Store};
 
 /// The grace period for requests in progress at shutdown.
 const DRAIN: Duration = Duration::from_secs(1);
 
-/// The one key pair whose SigV4 signatures are accepted.
+/// The key pair whose SigV4 signatures give access to everything.
 #[derive(Clone)]
 pub struct Credentials {
     /// `AWS_ACCESS_KEY_ID` of callers.
@@ -62,11 +59,10 @@ pub async fn serve(
         return Err(Failure::NotLoopback(address));
     }
     let store = Arc::new(Store::open(root)?);
-    let mut service = S3ServiceBuilder::new(Endpoint::new(store));
-    service.set_auth(SimpleAuth::from_single(
-        credentials.access_key,
-        credentials.secret_key,
-    ));
+    let mut service = S3ServiceBuilder::new(Endpoint::new(Arc::clone(&store)));
+    let access_control = AccessControl { credentials, store };
+    service.set_auth(access_control.clone());
+    service.set_access(access_control);
     accept(listener, service.build(), shutdown).await;
     Ok(())
 }

@@ -3,12 +3,14 @@
 //! ```text
 //! ROOT/BUCKET/KEY                          an object
 //! ROOT/.millgrid-s3/lock                   held by the process that serves ROOT
+//! ROOT/.millgrid-s3/habits.json            what tests have switched on
 //! ROOT/.millgrid-s3/temporary/             bodies being written; emptied at start
 //! ROOT/.millgrid-s3/records/BUCKET/H.INODE what the file INODE carries as the object of the key with hash H
 //! ROOT/.millgrid-s3/uploads/ID/            an unfinished multipart upload
 //! ROOT/.millgrid-s3/completed/ID.json      a finished one, kept for a day so that completing twice is answered
 //! ```
 
+mod checksum_rules;
 mod error;
 mod key;
 mod listing;
@@ -40,12 +42,12 @@ pub use record::{Headers, Record};
 pub use spool::Spool;
 pub use uploads::{Completion, Part, Upload};
 
-use crate::serve::Failure;
+use crate::{habits::Habits, serve::Failure};
 
 type Result<T> = std::result::Result<T, Error>;
 
 /// The folder beside the buckets; no bucket's name may begin with a dot.
-const PRIVATE: &str = ".millgrid-s3";
+pub const PRIVATE: &str = ".millgrid-s3";
 /// Keys and uploads share this many locks, by hash.
 const LOCKS: usize = 64;
 /// Paths are resolved beneath their bucket, and never through a link.
@@ -105,6 +107,19 @@ impl Store {
         };
         store.forget_old_completions();
         Ok(store)
+    }
+
+    /// The habits as they are now.
+    pub fn habits(&self) -> io::Result<Habits> {
+        Habits::read(&self.root)
+    }
+
+    /// The ETag of a body with this MD5.
+    fn etag(&self, md5: [u8; 16]) -> io::Result<String> {
+        if self.habits()?.opaque_etags {
+            return uploads::random_id();
+        }
+        Ok(hex::encode(md5))
     }
 
     /// The names of all buckets and when each was last changed, in order.

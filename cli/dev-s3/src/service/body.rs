@@ -59,19 +59,20 @@ impl Expected {
         }
     }
 
+    /// Whether the request has a checksum of this algorithm, in a header or a trailer.
+    pub fn declares(&self, algorithm: &str) -> bool {
+        let is_in_header = self
+            .checksums
+            .each()
+            .iter()
+            .any(|(name, value)| *name == algorithm && value.is_some());
+        is_in_header || self.announced.iter().any(|name| name == algorithm)
+    }
+
     /// A digester for the declared checksums; `always` names the endpoint's default algorithm.
     fn digester(&self, always: Option<&str>) -> Digester {
-        let said = |name: &str| {
-            self.checksums
-                .each()
-                .iter()
-                .any(|(other, value)| *other == name && value.is_some())
-        };
         Digester::new(|name| {
-            said(name)
-                || self.announced.iter().any(|other| other == name)
-                || self.algorithm.as_deref() == Some(name)
-                || always == Some(name)
+            self.declares(name) || self.algorithm.as_deref() == Some(name) || always == Some(name)
         })
     }
 

@@ -237,7 +237,7 @@ impl Endpoint {
         })
     }
 
-    async fn open(&self, bucket: String, key: String) -> S3Result<Opened> {
+    pub(super) async fn open(&self, bucket: String, key: String) -> S3Result<Opened> {
         self.run(move |store| match existing_key(&key) {
             Ok(key) => store.open_object(&bucket, &key),
             Err(error) => store.check_bucket(&bucket).and(Err(error)),
@@ -301,11 +301,12 @@ pub fn condition(
     {
         return Err(not_implemented("If-None-Match of a write is `*` or absent"));
     }
-    let etag = if_match.map(|condition| {
-        condition
-            .into_etag()
-            .map_or(String::new(), ETag::into_value)
-    });
+    if if_match.as_ref().is_some_and(ETagCondition::is_any) {
+        return Err(not_implemented("If-Match of a write is an ETag, not `*`"));
+    }
+    let etag = if_match
+        .and_then(ETagCondition::into_etag)
+        .map(ETag::into_value);
     Ok(Condition {
         absent: if_none_match.is_some(),
         etag,

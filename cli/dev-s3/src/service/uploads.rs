@@ -81,6 +81,10 @@ impl Endpoint {
             .as_ref()
             .map(|algorithm| algorithm.as_str().to_owned());
         let mut expected = Expected::new(&request, input.content_md5.clone(), checksums, algorithm);
+        let is_copy = request.headers.contains_key("x-amz-copy-source");
+        if !is_copy {
+            upload.check_part(|algorithm| expected.declares(algorithm))?;
+        }
         let always = upload.checksum_algorithm.clone();
         let spool = body::receive(&self.store, body, &mut expected, always.as_deref()).await?;
         let part = self
@@ -109,17 +113,17 @@ impl Endpoint {
             let message = "parts are copied from buckets, without versions";
             return Err(S3Error::with_message(S3ErrorCode::NotImplemented, message));
         };
-        let range = input
-            .copy_source_range
-            .as_deref()
-            .map(Range::parse)
-            .transpose();
+        let range = match input.copy_source_range {
+            Some(text) => {
+                let opened = self.open(bucket.to_string(), key.to_string()).await?;
+                Some(copy_range(&text, opened.record.size)?)
+            }
+            None => None,
+        };
         let source = self.get_object(GetObjectInput {
             bucket: bucket.into(),
             key: key.into(),
-            range: range.map_err(|_| {
-                S3Error::with_message(S3ErrorCode::InvalidArgument, "write `bytes=FIRST-LAST`")
-            })?,
+            range,
             if_match: input.copy_source_if_match,
             if_none_match: input.copy_source_if_none_match,
             if_modified_since: input.copy_source_if_modified_since,
@@ -184,6 +188,7 @@ impl Endpoint {
         let completion = Completion {
             parts,
             expected: checksums_of!(input),
+            checksum_type: input.checksum_type.map(|kind| kind.as_str().to_owned()),
             size: input
                 .mpu_object_size
                 .and_then(|size| u64::try_from(size).ok()),
@@ -310,6 +315,18 @@ impl Endpoint {
             ..Default::default()
         })
     }
+}
+
+/// The range of a copy. Unlike that of a read, it names both ends, and lies inside the source.
+fn copy_range(text: &str, size: u64) -> S3Result<Range> {
+    let range = Range::parse(text).ok();
+    let is_inside =
+        |range: &Range| matches!(range, Range::Int { last: Some(last), .. } if *last < size);
+
+    range.filter(is_inside).ok_or_else(|| {
+        let message = format!("write `bytes=FIRST-LAST`, inside the source's {size} bytes");
+        S3Error::with_message(S3ErrorCode::InvalidArgument, message)
+    })
 }
 
 fn shown_part(part: crate::store::Part) -> Part {

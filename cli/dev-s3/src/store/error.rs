@@ -26,7 +26,7 @@ pub enum Error {
     Collision(String),
     #[error("the upload doesn't exist: it was aborted, or completed long ago")]
     NoSuchUpload,
-    #[error("part {0} wasn't uploaded, or its ETag is another")]
+    #[error("part {0} wasn't uploaded, or its ETag or checksum is another")]
     InvalidPart(i32),
     #[error("the parts are not in ascending order")]
     PartOrder,
@@ -36,6 +36,20 @@ pub enum Error {
     NoParts,
     #[error("the {0} of what arrived is another than the one that was said")]
     Digest(&'static str),
+    #[error("a checksum type needs a checksum algorithm")]
+    TypeWithoutAlgorithm,
+    #[error("the checksum algorithm doesn't support this checksum type")]
+    UnsupportedType,
+    #[error("the upload was created with {0}, so each part needs a checksum of that algorithm")]
+    PartAlgorithm(String),
+    #[error("the checksum type differs from the one that the upload was created with")]
+    OtherType,
+    #[error(
+        "the upload has a composite checksum, so the completion needs the checksum of part {0}"
+    )]
+    NoPartChecksum(i32),
+    #[error("a checksum of the whole object needs the checksum type FULL_OBJECT")]
+    ChecksumWithoutType,
     #[error("the object has {actual} bytes, not {said}")]
     Size { said: u64, actual: u64 },
     #[error("a condition of the request doesn't hold")]
@@ -69,7 +83,12 @@ impl From<Error> for S3Error {
             Error::PartOrder => S3ErrorCode::InvalidPartOrder,
             Error::PartTooSmall(_) => S3ErrorCode::EntityTooSmall,
             Error::NoParts => S3ErrorCode::MalformedXML,
-            Error::Digest(_) => S3ErrorCode::BadDigest,
+            Error::Digest(_) | Error::ChecksumWithoutType => S3ErrorCode::BadDigest,
+            Error::TypeWithoutAlgorithm
+            | Error::UnsupportedType
+            | Error::PartAlgorithm(_)
+            | Error::OtherType
+            | Error::NoPartChecksum(_) => S3ErrorCode::InvalidRequest,
             Error::Size { .. } => S3ErrorCode::InvalidRequest,
             Error::Precondition => S3ErrorCode::PreconditionFailed,
             Error::NotModified => S3ErrorCode::NotModified,

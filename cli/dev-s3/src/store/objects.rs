@@ -1,4 +1,4 @@
-use std::{fs::File, os::fd::OwnedFd, sync::Arc};
+use std::{fs::File, os::fd::OwnedFd, sync::Arc, time::SystemTime};
 
 use rustix::{
     fs::{AtFlags, FileType, Mode, OFlags, Stat},
@@ -19,7 +19,7 @@ const ATTEMPTS: usize = 16;
 pub struct Condition {
     /// There is no object of that key.
     pub absent: bool,
-    /// The object has this ETag; the empty one means any object.
+    /// The object has this ETag.
     pub etag: Option<String>,
 }
 
@@ -71,12 +71,13 @@ impl Store {
         verify(&spooled.digests)?;
         let stat = rustix::fs::fstat(&spooled.file)?;
         let record = Record {
-            etag: hex::encode(spooled.digests.md5),
+            etag: self.etag(spooled.digests.md5)?,
             headers,
             checksums: spooled.digests.checksums.clone(),
             ..Record::by_hand(&stat)
         };
         self.commit(bucket, key, spooled, &record, condition)?;
+        self.outrank_uploads(bucket, key, SystemTime::now())?;
         Ok(record)
     }
 
@@ -103,6 +104,7 @@ impl Store {
         let folder = self.bucket(bucket)?;
         let (folders, name) = key.split();
         let _guard = self.lock_key((bucket, key));
+        self.outrank_uploads(bucket, key, SystemTime::now())?;
         let parent = match open_parent(&folder, folders) {
             Ok(parent) => parent,
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
@@ -164,9 +166,7 @@ impl Store {
             (Some(_), _) if condition.absent => false,
             (_, None) => true,
             (None, Some(_)) => return Err(Error::NoSuchKey(key.as_str().to_owned())),
-            (Some(stat), Some(etag)) => {
-                etag.is_empty() || self.record(bucket, key.as_str(), stat).etag == *etag
-            }
+            (Some(stat), Some(etag)) => self.record(bucket, key.as_str(), stat).etag == *etag,
         };
         if holds {
             Ok(())

@@ -150,7 +150,7 @@ impl Store {
             digester.update(&buffer[..length]);
         }
         let found = digester.finish();
-        Some(if record.parts == 0 {
+        Some(if record.checksums.is_empty() {
             hex::encode(found.md5) == record.etag
         } else {
             found.checksums == record.checksums

@@ -17,6 +17,8 @@ use crate::digest::{self, Checksums, Digester, Digests};
 const MIN_PART_BYTES: u64 = 5 << 20;
 /// The period during which a repeated completion is answered.
 const COMPLETION_RETENTION: Duration = Duration::from_secs(24 * 3600);
+/// The file that marks an upload whose key was written or deleted after its start.
+const OUTRANKED: &str = "outranked";
 
 /// An unfinished multipart upload.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -52,6 +54,7 @@ pub struct Completion {
     pub parts: Vec<(i32, String, Checksums)>,
     /// Checksums of the whole object; the empty value of an algorithm is not compared.
     pub expected: Checksums,
+    pub checksum_type: Option<String>,
     pub size: Option<u64>,
     pub condition: Condition,
 }
@@ -82,6 +85,7 @@ impl Store {
     /// Begins an upload; `upload.id` and the time are set here.
     pub fn create_upload(&self, mut upload: Upload) -> Result<String> {
         self.check_bucket(&upload.bucket)?;
+        upload.check_creation()?;
         upload.id = random_id()?;
         upload.initiated_ms = SystemTime::now()
             .duration_since(UNIX_EPOCH)
@@ -138,7 +142,7 @@ impl Store {
         let part = Part {
             number,
             size: stat.st_size as u64,
-            etag: hex::encode(spooled.digests.md5),
+            etag: self.etag(spooled.digests.md5)?,
             checksums: spooled.digests.checksums.clone(),
             modified_ns: modified_ns(&stat),
             file: format!("{number}.{}", stat.st_ino),
@@ -217,6 +221,26 @@ impl Store {
         self.forget_upload(&folder)
     }
 
+    /// Makes the key's uploads that began before a change lose against it, if uploads rank by their start.
+    pub(super) fn outrank_uploads(
+        &self,
+        bucket: &str,
+        key: &Key,
+        change: SystemTime,
+    ) -> Result<()> {
+        if !self.habits()?.ranks_by_start {
+            return Ok(());
+        }
+
+        for upload in self.uploads(bucket)? {
+            if upload.key == key.as_str() && upload.initiated() < change {
+                // An upload that has ended meanwhile has no folder, and needs no mark.
+                let _ = fs::write(self.upload_folder(&upload.id)?.join(OUTRANKED), "");
+            }
+        }
+        Ok(())
+    }
+
     /// Removes what is remembered of uploads that were completed long ago.
     pub(super) fn forget_old_completions(&self) {
         let Ok(entries) = fs::read_dir(self.private("completed")) else {
@@ -241,9 +265,10 @@ impl Store {
         key: &Key,
         completion: &Completion,
     ) -> Result<Record> {
+        upload.check_completion(completion)?;
         let parts = self.chosen_parts(upload, completion)?;
         let full = &completion.expected;
-        let composite = upload.checksum_type.as_deref() != Some("FULL_OBJECT");
+        let composite = !upload.has_full_checksum();
         // Joining takes a second pass over the bytes only where someone wants a checksum of the whole.
         let wanted = |name: &str| {
             !composite && (upload.checksum_algorithm.as_deref() == Some(name) || said(full, name))
@@ -265,6 +290,9 @@ impl Store {
             }
         }
         let spooled = spool.finish()?;
+        if self.habits()?.ranks_by_start {
+            spooled.file.set_modified(upload.initiated())?;
+        }
         let stat = rustix::fs::fstat(&spooled.file)?;
         let checksums = if composite {
             composites(&parts)
@@ -289,7 +317,10 @@ impl Store {
             upload: Some(upload.id.clone()),
             ..Record::by_hand(&stat)
         };
-        self.commit(&upload.bucket, key, spooled, &record, &completion.condition)?;
+        if !folder.join(OUTRANKED).exists() {
+            self.commit(&upload.bucket, key, spooled, &record, &completion.condition)?;
+            self.outrank_uploads(&upload.bucket, key, upload.initiated())?;
+        }
         Ok(record)
     }
 
@@ -370,7 +401,7 @@ fn said(checksums: &Checksums, algorithm: &str) -> bool {
         .any(|(name, value)| name == algorithm && value.is_some())
 }
 
-fn random_id() -> io::Result<String> {
+pub(super) fn random_id() -> io::Result<String> {
     let mut bytes = [0; 16];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(hex::encode(bytes))

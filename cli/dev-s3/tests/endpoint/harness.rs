@@ -40,14 +40,18 @@ impl Endpoint {
                 .unwrap()
         });
         Self {
-            client: client(address, SECRET_KEY),
+            client: client(address, ACCESS_KEY, SECRET_KEY),
             address,
             root,
         }
     }
 
     pub fn client_with_another_secret(&self) -> Client {
-        client(self.address, "another secret")
+        client(self.address, ACCESS_KEY, "another secret")
+    }
+
+    pub fn client_of(&self, identity: &dev_s3::Identity) -> Client {
+        client(self.address, &identity.access_key, &identity.secret_key)
     }
 
     pub fn root(&self) -> &Path {
@@ -79,7 +83,7 @@ impl Victim {
             .find_map(|line| line.split("serving ").nth(1)?.parse().ok());
         Self {
             process,
-            client: client(address.unwrap(), SECRET_KEY),
+            client: client(address.unwrap(), ACCESS_KEY, SECRET_KEY),
         }
     }
 
@@ -110,13 +114,13 @@ fn credentials() -> dev_s3::Credentials {
     }
 }
 
-fn client(address: SocketAddr, secret: &str) -> Client {
+fn client(address: SocketAddr, key: &str, secret: &str) -> Client {
     let config = aws_sdk_s3::Config::builder()
         .behavior_version(BehaviorVersion::latest())
         .http_client(aws_smithy_http_client::Builder::new().build_http())
         .endpoint_url(format!("http://{address}"))
         .region(Region::new("us-east-1"))
-        .credentials_provider(Credentials::new(ACCESS_KEY, secret, None, None, "test"))
+        .credentials_provider(Credentials::new(key, secret, None, None, "test"))
         .retry_config(RetryConfig::disabled())
         .force_path_style(true);
     Client::from_conf(config.build())

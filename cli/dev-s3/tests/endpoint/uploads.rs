@@ -25,7 +25,7 @@ pub fn list(parts: &[(i32, &str)]) -> CompletedMultipartUpload {
         .build()
 }
 
-async fn begin(endpoint: &Endpoint, key: &str) -> String {
+pub async fn begin(endpoint: &Endpoint, key: &str) -> String {
     let create = endpoint
         .client
         .create_multipart_upload()
@@ -35,7 +35,7 @@ async fn begin(endpoint: &Endpoint, key: &str) -> String {
     create.send().await.unwrap().upload_id.unwrap()
 }
 
-async fn part(endpoint: &Endpoint, key: &str, id: &str, number: i32, body: Vec<u8>) -> String {
+pub async fn part(endpoint: &Endpoint, key: &str, id: &str, number: i32, body: Vec<u8>) -> String {
     let upload = endpoint
         .client
         .upload_part()
