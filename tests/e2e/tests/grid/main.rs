@@ -84,7 +84,10 @@ mod sharing;
 mod shipping;
 mod slurm;
 mod staging;
+#[path = "../store_suite/mod.rs"]
+mod store_suite;
 mod stored;
+mod stores;
 mod submitting;
 mod sweeps;
 mod tenants;

@@ -19,3 +19,6 @@ mod recipes;
 mod schedules;
 mod shipping;
 mod slurm_clients;
+#[path = "../store_suite/mod.rs"]
+mod store_suite;
+mod stores;
