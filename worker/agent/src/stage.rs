@@ -10,11 +10,13 @@ mod archive;
 mod cache;
 pub mod checkpoint;
 mod checksum;
+mod completion;
 pub mod connections;
 mod copies;
 mod current;
 mod direct;
 mod download;
+mod empty;
 pub mod failed_files;
 mod failure;
 mod input;
@@ -198,6 +200,7 @@ struct Inner {
     buckets: OnceCell<Buckets>,
     /// The buckets for which a denied clean-up of uploads was logged.
     uncleaned: Mutex<BTreeSet<String>>,
+    upload_starts: current::UploadStarts,
     direct: OnceCell<millgrid_aws::direct::Direct>,
     placer: place::Placer,
     cache: cache::Cache,
@@ -254,6 +257,7 @@ impl Stage {
                 ),
                 requester_pays,
                 uncleaned: Mutex::default(),
+                upload_starts: current::UploadStarts::default(),
                 direct,
                 placer,
                 cache,

@@ -5,6 +5,7 @@ mod access;
 mod accounting;
 mod arrays;
 mod aws;
+mod aws_habits;
 mod aws_services;
 mod backups;
 mod bad_input;

@@ -1,34 +1,74 @@
 //! Makes a completed output the current version of its key.
 //!
-//! In a versioned bucket, a multipart upload ranks by the time at which it *began*. A write or a deletion between its
-//! beginning and its completion therefore stays current and hides the output
+//! A multipart upload ranks by the time at which it *began*. A write or a deletion between its beginning and its completion
+//! therefore stays current. It hides the output in a versioned bucket, and may discard it in any other
 //! (docs.aws.amazon.com/AmazonS3/latest/userguide/mpuoverview.html, "Concurrent multipart upload operations").
 
-use std::time::SystemTime;
+use std::{
+    collections::HashMap,
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant, SystemTime},
+};
 
 use aws_sdk_s3::{Client, operation::head_object::HeadObjectOutput, primitives::DateTime};
 use millgrid_aws::{buckets::status, objects::is_executable};
 use proto::v1::ManifestEntry;
 
 use super::{
-    Stage, StageFailure, UploadLabels, object::ObjectUrl, publish::Completed, upload::Original,
+    Stage, StageFailure, UploadLabels,
+    object::ObjectUrl,
+    publish::Completed,
+    upload::{ORIGIN, Original},
 };
 
 /// The most copies of one output. Each begins later than the writes that hid the one before.
 const MAX_COPIES: usize = 3;
+/// Without versioning, an upload that was open for less than this isn't checked. That saves small outputs one request in four,
+/// and a write so close to the completion could as well have followed it.
+const BRIEF: Duration = Duration::from_secs(10);
+/// The most uploads whose start is remembered.
+const MAX_STARTS: usize = 8_192;
+
+/// The times at which this agent began its open uploads, by their ids.
+#[derive(Default)]
+pub(super) struct UploadStarts(Mutex<HashMap<String, Instant>>);
+
+impl UploadStarts {
+    pub fn insert(&self, upload_id: &str, began: Instant) {
+        let mut starts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if starts.len() >= MAX_STARTS {
+            starts.clear();
+        }
+        starts.insert(upload_id.to_owned(), began);
+    }
+
+    /// Forgets an upload, and returns whether it is known to have begun within [`BRIEF`].
+    pub fn take_if_recent(&self, upload_id: &str) -> bool {
+        let mut starts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let began = starts.remove(upload_id);
+        began.is_some_and(|began| began.elapsed() < BRIEF)
+    }
+}
+
+impl Completed {
+    /// Whether a HEAD's version and ETag are this object's.
+    fn matches(&self, version: Option<&str>, etag: Option<&str>) -> bool {
+        match (self.version.as_deref(), version) {
+            (Some(own), Some(current)) => own == current,
+            _ => etag == Some(self.etag.as_str()),
+        }
+    }
+}
 
 impl Stage {
-    /// Copies a hidden output on top of its key. Returns the ETag of the output.
+    /// Copies a hidden output on top of its key, and fails if it was discarded. Returns the ETag of the output.
     pub(super) async fn make_current(
         &self,
         entry: &ManifestEntry,
         mut completed: Completed,
         labels: &UploadLabels,
     ) -> Result<String, StageFailure> {
-        let object = ObjectUrl {
-            bucket: entry.bucket.clone(),
-            key: entry.key.clone(),
-        };
+        let object = ObjectUrl::of_entry(entry);
         let hidden = |why: &str| {
             StageFailure::transient(
                 &object.to_string(),
@@ -36,17 +76,20 @@ impl Stage {
             )
         };
         for copies in 0..=MAX_COPIES {
-            let Some(version) = completed.version.as_deref() else {
-                return Ok(completed.etag);
-            };
             let quick = self.try_read("HEAD", &object, None, None).await;
-            if quick
-                .is_some_and(|response| response.headers().get("x-amz-version-id") == Some(version))
-            {
+            let is_current = quick.is_some_and(|response| {
+                let headers = response.headers();
+                completed.matches(headers.get("x-amz-version-id"), headers.get("etag"))
+            });
+            if is_current {
                 return Ok(completed.etag);
             }
+
+            let version = completed.version.as_deref();
             let is_surely_hidden = match self.head_version(&object, None).await {
-                Ok(current) if current.version_id() == Some(version) => return Ok(completed.etag),
+                Ok(current) if completed.matches(current.version_id(), current.e_tag()) => {
+                    return Ok(completed.etag);
+                }
                 // A repeated publication finds the copy that the first one made.
                 Ok(current) if current.metadata().is_some_and(|found| labels.are_in(found)) => {
                     return Ok(current.e_tag.unwrap_or(completed.etag));
@@ -58,8 +101,17 @@ impl Stage {
                 // A 403 is either a deleted key, or a bucket that the worker may only write to.
                 Err(_) => false,
             };
-            let executable = match self.head_version(&object, Some(version)).await {
-                Ok(own) => is_executable(own.metadata()),
+            if version.is_none() {
+                if is_surely_hidden {
+                    return Err(hidden(
+                        "the bucket has no versioning, so the output is lost",
+                    ));
+                }
+                return Ok(completed.etag);
+            }
+
+            let metadata = match self.head_version(&object, version).await {
+                Ok(own) => own.metadata.unwrap_or_default(),
                 Err(_) if is_surely_hidden => {
                     return Err(hidden("copying it on top needs `s3:GetObjectVersion`"));
                 }
@@ -67,12 +119,15 @@ impl Stage {
             };
             if copies < MAX_COPIES {
                 let original = Original {
+                    reader: self,
                     entry,
+                    checksum: Some(entry.checksum),
                     etag: &completed.etag,
-                    version: Some(version),
-                    executable,
+                    version,
+                    executable: is_executable(Some(&metadata)),
+                    origin: metadata.get(ORIGIN).map(String::as_str),
                 };
-                let copy = self.upload_copy(original, object.clone(), labels).await;
+                let copy = Box::pin(self.upload_copy(original, object.clone(), labels)).await;
                 let copy = copy.map_err(|failure| hidden(&failure.detail))?;
                 completed = self.complete_upload(&copy, labels).await?;
             }
@@ -81,7 +136,7 @@ impl Stage {
     }
 
     /// The head of a version, by default of the current one. The error is the HTTP status.
-    async fn head_version(
+    pub(super) async fn head_version(
         &self,
         object: &ObjectUrl,
         version: Option<&str>,

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use aws_sdk_s3::{config::http::HttpResponse, primitives::ByteStream};
+use aws_sdk_s3::{config::http::HttpResponse, primitives::ByteStream, types::CompletedPart};
 use aws_smithy_xml::{
     decode::{Document, try_data},
     encode::XmlWriter,
@@ -12,7 +12,10 @@ use millgrid_aws::direct::{Direct, Request};
 use proto::v1;
 use tokio::time::timeout;
 
-use super::{ATTEMPT_TIMEOUT, Stage, object::ObjectUrl, publish::Completed, upload::base64};
+use super::{
+    ATTEMPT_TIMEOUT, Stage, completion::parts_of, object::ObjectUrl, publish::Completed,
+    upload::base64,
+};
 
 const CRC: &str = "x-amz-checksum-crc32c";
 const FULL_OBJECT_CHECKSUM: (&str, &str) = ("x-amz-checksum-type", "FULL_OBJECT");
@@ -111,7 +114,7 @@ impl Stage {
             ..
         } = entry;
         let checksum = base64(entry.checksum);
-        let body = part_list(&entry.part_etags).into();
+        let body = part_list(&parts_of(entry)).into();
         let headers = &[
             (CRC, checksum.as_str()),
             FULL_OBJECT_CHECKSUM,
@@ -160,15 +163,19 @@ impl Stage {
     }
 }
 
-fn part_list(etags: &[String]) -> String {
+fn part_list(parts: &[CompletedPart]) -> String {
     let mut text = String::new();
     let mut writer = XmlWriter::new(&mut text);
     let root = writer
         .start_el("CompleteMultipartUpload")
         .write_ns("http://s3.amazonaws.com/doc/2006-03-01/", None);
     let mut list = root.finish();
-    for (etag, number) in etags.iter().zip(1_u32..) {
+    for (named, number) in parts.iter().zip(1_u32..) {
+        let etag = named.e_tag().unwrap_or_default();
         let mut part = list.start_el("Part").finish();
+        if let Some(checksum) = named.checksum_crc32_c() {
+            part.start_el("ChecksumCRC32C").finish().data(checksum);
+        }
         part.start_el("ETag").finish().data(etag);
         part.start_el("PartNumber")
             .finish()

@@ -202,9 +202,9 @@ impl Stage {
             .content_length()
             .and_then(|size| u64::try_from(size).ok());
         let (Some(size), Some(etag)) = (size, output.e_tag()) else {
-            return Err(StageFailure::transient(
+            return Err(StageFailure::of_omission(
                 &object.to_string(),
-                "S3 returned no size or no ETag",
+                "the object's size or ETag",
             ));
         };
         let checksum = Checksum::of_head(&output);
@@ -407,9 +407,9 @@ impl Part {
             };
             end += more.len() as u64;
             if end > self.missing.end {
-                return Err(StageFailure::transient(
+                return Err(StageFailure::permanent(
                     url,
-                    "S3 sent more than was asked for",
+                    "the store sent more than was asked for, so it lacks ranged reads",
                 ));
             }
             self.crc.iter_mut().for_each(|crc| crc.update(&more));

@@ -54,6 +54,14 @@ impl StageFailure {
         StageFailure::transient(subject, error)
     }
 
+    /// A successful answer without a field that S3 always sends. The store would leave it out again.
+    pub(super) fn of_omission(url: &str, field: &str) -> StageFailure {
+        StageFailure::permanent(
+            url,
+            format!("the store's answer lacks {field}; use a store that is compatible with S3"),
+        )
+    }
+
     /// A response body that has stopped arriving.
     pub fn of_silence(url: &str) -> StageFailure {
         StageFailure::transient(url, "S3 has stopped sending")
@@ -132,16 +140,24 @@ pub(super) fn trouble<E: ProvideErrorMetadata + Error + 'static>(
             Some(code)
                 if code.starts_with("Invalid")
                     || code.starts_with("EntityToo")
-                    || code == "BadDigest" =>
+                    || code == "BadDigest"
+                    || code == "XAmzContentChecksumMismatch" =>
             {
                 S3ErrorKind::Refused
             }
             // A key in the response, such as one in a listing, has a character that XML forbids.
             None if root_cause(error).contains("non-XML character") => S3ErrorKind::Refused,
+            None if has_wrong_root(error) => S3ErrorKind::Refused,
             _ => S3ErrorKind::Transient,
         },
         _ => S3ErrorKind::Refused,
     }
+}
+
+/// Whether an answer is XML of another kind than S3's, as opposed to one that broke off. The SDK tells only by its message.
+fn has_wrong_root<E: Error + 'static>(error: &SdkError<E, HttpResponse>) -> bool {
+    let cause = root_cause(error);
+    cause.contains("invalid XML root") || cause.contains("invalid root")
 }
 
 /// Whether a coordinator has refused the owner's credentials for good, as opposed to being away.
@@ -173,6 +189,9 @@ pub(super) fn describe<E: ProvideErrorMetadata + Error + 'static>(
         }
         (None, _, SdkError::ServiceError(answer)) if !answer.raw().status().is_success() => {
             format!("S3 answers with {}", answer.raw().status().as_u16())
+        }
+        (None, _, _) if has_wrong_root(error) => {
+            "the store's answer has another XML root element than S3's; use a store that is compatible with S3".to_owned()
         }
         (None, _, _) => root_cause(error),
     }

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use proto::{folders::Use, v1::Folders};
+use proto::{
+    folders::Use,
+    v1::{Folders, ManifestEntry},
+};
 
 use super::{StageFailure, web};
 
@@ -30,6 +33,14 @@ impl ObjectUrl {
             bucket: bucket.into(),
             key: key.into(),
         })
+    }
+
+    /// The object that a manifest's entry names.
+    pub fn of_entry(entry: &ManifestEntry) -> ObjectUrl {
+        ObjectUrl {
+            bucket: entry.bucket.clone(),
+            key: entry.key.clone(),
+        }
     }
 
     /// Whether the object is among this job's results in the grid's place. The cluster's id isn't compared, because a job

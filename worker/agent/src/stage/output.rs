@@ -144,7 +144,7 @@ impl Stage {
     }
 
     /// Aborts uploads in the background, and waits for that for at most [`ABORT_TIMEOUT`].
-    async fn take_back_after_failure(
+    pub(super) async fn take_back_after_failure(
         &self,
         entries: Vec<v1::ManifestEntry>,
         job: u64,

@@ -131,6 +131,20 @@ impl Stage {
         }
     }
 
+    /// The stage of an owner with these folders, and with the credentials of `client`.
+    #[cfg(test)]
+    pub(super) async fn within_as(&self, folders: Folders, client: Client) -> Stage {
+        let owner = Owner {
+            folders: Arc::new(folders),
+            source: None,
+            buckets: OnceLock::from(self.own_buckets().await.with_client(client)),
+        };
+        Stage {
+            owner: Some(Arc::new(owner)),
+            ..self.clone()
+        }
+    }
+
     /// The stage with which a task may use an object. The results of the job `results_of` in the grid's place are reached
     /// with the worker's credentials; any other object of the grid's, or outside the owner's folders, is refused.
     pub(super) fn for_object(
@@ -167,7 +181,7 @@ impl Owner {
     /// The worker's clients with the owner's credentials, where the grid hands some out. Both share their connections.
     pub fn buckets<'a>(&'a self, own: &'a Buckets) -> &'a Buckets {
         let Some(source) = &self.source else {
-            return own;
+            return self.buckets.get().unwrap_or(own);
         };
         self.buckets.get_or_init(|| {
             // The SDK's cache would keep an entry for every attempt, for ever.

@@ -2,20 +2,11 @@
 
 use std::time::SystemTime;
 
-use aws_sdk_s3::{Client, error::ProvideErrorMetadata, types::ChecksumType};
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::{folders::Use, v1};
 
-use super::{
-    MAX_REQUESTS, Stage, StageFailure, UploadLabels,
-    failure::{S3ErrorKind, describe, trouble},
-    object::ObjectUrl,
-    upload::{base64, completed},
-};
+use super::{MAX_REQUESTS, Stage, StageFailure, UploadLabels, object::ObjectUrl};
 use crate::outage::{self, Limit};
-
-/// Errors of a completion that mean damaged parts, so that the upload of another attempt can succeed.
-const UPLOAD_ERRORS: [&str; 2] = ["InvalidPart", "BadDigest"];
 
 /// An upload that has become an object.
 pub(super) struct Completed {
@@ -70,7 +61,7 @@ impl Stage {
 
         let mut stages = Vec::with_capacity(entries.len());
         for entry in &entries {
-            let object = object_of(entry);
+            let object = ObjectUrl::of_entry(entry);
             stages.push(self.for_object(Use::Write, &object, Some(labels.job), grid_prefix)?);
         }
 
@@ -93,7 +84,12 @@ impl Stage {
             .await;
         }
 
-        let etags = completion?;
+        // A reused task hasn't run yet. Its record is void now, so the next attempt runs it.
+        let is_reused = manifest.reused_job_id != 0;
+        let etags = completion.map_err(|failure| StageFailure {
+            retryable: failure.retryable || is_reused,
+            ..failure
+        })?;
         let is_inline = manifest.hash.is_empty();
         if is_inline {
             return Ok(etags);
@@ -116,80 +112,12 @@ impl Stage {
             return self.check_recorded(entry).await;
         }
 
-        match self.complete_upload(entry, labels).await? {
-            Completed {
-                etag,
-                version: None,
-                ..
-            } => Ok(etag),
-            completed => Box::pin(self.make_current(entry, completed, labels)).await,
+        let completed = self.complete_upload(entry, labels).await?;
+        let was_brief = self.inner.upload_starts.take_if_recent(&entry.upload_id);
+        if was_brief && completed.version.is_none() {
+            return Ok(completed.etag);
         }
-    }
-
-    pub(super) async fn complete_upload(
-        &self,
-        entry: &v1::ManifestEntry,
-        labels: &UploadLabels,
-    ) -> Result<Completed, StageFailure> {
-        if let Some(completed) = self.try_complete(entry).await {
-            return Ok(completed);
-        }
-
-        let object = object_of(entry);
-        let request = |client: Client| {
-            client
-                .complete_multipart_upload()
-                .bucket(&object.bucket)
-                .key(&object.key)
-                .upload_id(&entry.upload_id)
-                .checksum_crc32_c(base64(entry.checksum))
-                .checksum_type(ChecksumType::FullObject)
-                .multipart_upload(completed(entry.part_etags.iter()))
-                .send()
-        };
-        let error = match self.ask(&object.bucket, request).await {
-            Ok(output) => {
-                return Ok(Completed::now(
-                    output.e_tag.unwrap_or_default(),
-                    output.version_id,
-                ));
-            }
-            Err(error) => error,
-        };
-
-        if let Some(etag) = Box::pin(self.completed_before(&object, labels)).await {
-            return Ok(Completed::now(etag, None));
-        }
-
-        let failure = StageFailure::permanent(
-            &object.to_string(),
-            format!("cannot be completed: {}", describe(&error)),
-        );
-        let is_lost =
-            trouble(&error) == S3ErrorKind::Missing && error.code() != Some("NoSuchBucket");
-        let is_damaged = error
-            .code()
-            .is_some_and(|code| UPLOAD_ERRORS.contains(&code));
-        let retryable = is_lost || is_damaged;
-        Err(StageFailure {
-            retryable,
-            ..failure
-        })
-    }
-
-    /// The ETag of the object at this key, if it is the one that the upload was to become.
-    async fn completed_before(&self, object: &ObjectUrl, labels: &UploadLabels) -> Option<String> {
-        let output = self.head_object(object, None, None).await.ok()?;
-        labels
-            .are_in(output.metadata()?)
-            .then(|| output.e_tag().unwrap_or_default().to_owned())
-    }
-}
-
-fn object_of(entry: &v1::ManifestEntry) -> ObjectUrl {
-    ObjectUrl {
-        bucket: entry.bucket.clone(),
-        key: entry.key.clone(),
+        Box::pin(self.make_current(entry, completed, labels)).await
     }
 }
 

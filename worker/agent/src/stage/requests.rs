@@ -9,6 +9,7 @@ use aws_sdk_s3::{
     Client,
     config::http::HttpResponse,
     error::{ProvideErrorMetadata, SdkError},
+    primitives::ByteStream,
 };
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -105,25 +106,8 @@ impl Stage {
         let read = || async {
             let _turn = self.turn().await;
             let answer = self.own_buckets().await.send(&bucket, request).await;
-            let mut body = answer
-                .map_err(|error| StageFailure::of_request(url, &error))?
-                .body;
-            let mut content = BytesMut::new();
-            loop {
-                let more = timeout(READ_TIMEOUT, body.try_next())
-                    .await
-                    .map_err(|_| StageFailure::of_silence(url))?;
-                let Some(bytes) = more.map_err(|error| StageFailure::of_body(url, &error))? else {
-                    return Ok(content.freeze());
-                };
-                if content.len() + bytes.len() > max_bytes {
-                    return Err(StageFailure::permanent(
-                        url,
-                        format!("larger than {max_bytes} bytes"),
-                    ));
-                }
-                content.extend_from_slice(&bytes);
-            }
+            let output = answer.map_err(|error| StageFailure::of_request(url, &error))?;
+            read_body(url, output.body, max_bytes).await
         };
         outage::retry(read, |failure: &StageFailure| {
             failure.retryable.then(|| failure.detail.clone())
@@ -209,6 +193,30 @@ impl Stage {
             .buffer_unordered(MAX_REQUESTS)
             .try_collect()
             .await
+    }
+}
+
+/// Reads a response's body of at most `max_bytes` into memory.
+pub(super) async fn read_body(
+    url: &str,
+    mut body: ByteStream,
+    max_bytes: usize,
+) -> Result<Bytes, StageFailure> {
+    let mut content = BytesMut::new();
+    loop {
+        let more = timeout(READ_TIMEOUT, body.try_next())
+            .await
+            .map_err(|_| StageFailure::of_silence(url))?;
+        let Some(bytes) = more.map_err(|error| StageFailure::of_body(url, &error))? else {
+            return Ok(content.freeze());
+        };
+        if content.len() + bytes.len() > max_bytes {
+            return Err(StageFailure::permanent(
+                url,
+                format!("larger than {max_bytes} bytes"),
+            ));
+        }
+        content.extend_from_slice(&bytes);
     }
 }
 

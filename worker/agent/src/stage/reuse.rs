@@ -13,7 +13,8 @@ use proto::{
 
 use super::{
     MAX_REQUESTS, ResolvedInput, ResolvedOutput, Stage, StageFailure, UploadLabels,
-    object::ObjectUrl, upload::Original,
+    object::ObjectUrl,
+    upload::{ORIGIN, Original},
 };
 
 /// A longer record is neither written nor read.
@@ -30,7 +31,7 @@ pub struct InputVersion {
     pub path: String,
     /// The object's address; empty for the output of a job, whose address may hold that job's number.
     pub source: String,
-    /// The ETag; empty for a file from the web, whose address holds its checksum.
+    /// The ETag, which for a reused output is that of its original. Empty for a file from the web, whose address holds its checksum.
     pub etag: String,
     /// Whether the object is marked as executable.
     pub executable: bool,
@@ -46,6 +47,18 @@ struct Record {
     /// The entries: without an upload, and with the object's ETag alone in `part_etags`.
     #[prost(message, repeated, tag = "2")]
     objects: Vec<ManifestEntry>,
+}
+
+/// A recorded object that is still as it was published, and the key at which a reused task needs it.
+struct CheckedOutput {
+    entry: ManifestEntry,
+    etag: String,
+    /// The [`ORIGIN`] of a copy. Under KMS a copy gets a new ETag, which alone would make the task's dependents run again.
+    origin: String,
+    executable: bool,
+    reader: Stage,
+    target: ObjectUrl,
+    writer: Stage,
 }
 
 impl Stage {
@@ -115,10 +128,12 @@ impl Stage {
         let object = ObjectUrl::parse(&source)?;
         let stage = self.for_object(Use::Read, &object, job, grid_prefix)?;
         let (etag, head) = stage.inspect(&object, pinned.as_deref()).await?;
-        let source = if pinned.is_some() {
-            String::new()
-        } else {
-            source
+
+        // Only a worker has written a job's output. Any other object may have kept its metadata through an edit.
+        let (source, etag) = match (pinned, origin_of(&head)) {
+            (Some(_), Some(origin)) => (String::new(), format!("\"{origin}\"")),
+            (Some(_), None) => (String::new(), etag),
+            (None, _) => (source, etag),
         };
         let executable = is_executable(head.metadata());
         Ok(InputVersion {
@@ -142,7 +157,7 @@ impl Stage {
         let etag = head
             .e_tag
             .clone()
-            .ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag"))?;
+            .ok_or_else(|| StageFailure::of_omission(&url, "the object's ETag"))?;
         if expected.is_some_and(|expected| expected.trim_matches('"') != etag.trim_matches('"')) {
             return Err(StageFailure::permanent(
                 &url,
@@ -169,7 +184,7 @@ impl Stage {
         entry: &ManifestEntry,
     ) -> Result<(String, HeadObjectOutput), StageFailure> {
         self.inspect(
-            &address(entry),
+            &ObjectUrl::of_entry(entry),
             Some(entry.part_etags.first().map_or("", String::as_str)),
         )
         .await
@@ -219,8 +234,12 @@ impl Stage {
         let targets = targets(&record.objects, outputs)?;
         let checks = stream::iter(targets).map(|(entry, target, to_grid)| async move {
             // A record's key covers the owner, so the recorded job is this owner's.
-            let reader =
-                self.for_object(Use::Read, &address(&entry), Some(record.job), grid_prefix)?;
+            let reader = self.for_object(
+                Use::Read,
+                &ObjectUrl::of_entry(&entry),
+                Some(record.job),
+                grid_prefix,
+            )?;
             let writer = self.for_object(
                 Use::Write,
                 &target,
@@ -228,30 +247,20 @@ impl Stage {
                 grid_prefix,
             )?;
             let (etag, head) = reader.inspect_recorded(&entry).await?;
-            Ok::<_, StageFailure>((entry, etag, is_executable(head.metadata()), target, writer))
+            Ok::<_, StageFailure>(CheckedOutput {
+                origin: origin_of(&head)
+                    .unwrap_or(etag.trim_matches('"'))
+                    .to_owned(),
+                executable: is_executable(head.metadata()),
+                entry,
+                etag,
+                reader,
+                target,
+                writer,
+            })
         });
-        let checked: Vec<_> = checks.buffered(MAX_REQUESTS).try_collect().await?;
-        let copies =
-            stream::iter(checked).map(|(entry, etag, executable, target, writer)| async move {
-                if address(&entry) == target {
-                    return Ok(ManifestEntry {
-                        upload_id: String::new(),
-                        ..entry
-                    });
-                }
-                writer
-                    .upload_copy(
-                        Original {
-                            entry: &entry,
-                            etag: &etag,
-                            version: None,
-                            executable,
-                        },
-                        target,
-                        labels,
-                    )
-                    .await
-            });
+        let checked: Vec<CheckedOutput> = checks.buffered(MAX_REQUESTS).try_collect().await?;
+        let copies = stream::iter(checked).map(|output| output.copy(labels));
         let mut entries = Vec::new();
         let copied = copies
             .buffered(MAX_REQUESTS)
@@ -324,6 +333,33 @@ impl Stage {
     }
 }
 
+impl CheckedOutput {
+    /// The entry for the target, with the upload of a copy unless the object is there already.
+    async fn copy(self, labels: &UploadLabels) -> Result<ManifestEntry, StageFailure> {
+        if ObjectUrl::of_entry(&self.entry) == self.target {
+            return Ok(ManifestEntry {
+                upload_id: String::new(),
+                ..self.entry
+            });
+        }
+
+        let original = Original {
+            reader: &self.reader,
+            entry: &self.entry,
+            checksum: Some(self.entry.checksum),
+            etag: &self.etag,
+            version: None,
+            executable: self.executable,
+            origin: Some(self.origin.as_str()),
+        };
+        self.writer.upload_copy(original, self.target, labels).await
+    }
+}
+
+fn origin_of(head: &HeadObjectOutput) -> Option<&str> {
+    head.metadata()?.get(ORIGIN).map(String::as_str)
+}
+
 /// Each recorded object with the place that `outputs` give its file, and whether the grid has chosen that place.
 fn targets(
     objects: &[ManifestEntry],
@@ -358,13 +394,6 @@ fn targets(
         ));
     }
     Ok(targets.into_values().collect())
-}
-
-fn address(entry: &ManifestEntry) -> ObjectUrl {
-    ObjectUrl {
-        bucket: entry.bucket.clone(),
-        key: entry.key.clone(),
-    }
 }
 
 fn record_url(key: &[u8], grid_prefix: &str) -> Result<String, StageFailure> {

@@ -1,12 +1,11 @@
 //! Copies a task's published objects before a later attempt overwrites them, for `millgrid fetch --revision`.
 //!
-//! S3 makes the copies, before the later attempt's end is reported. A copy is named after one version of its object, so
+//! The copies are made before the later attempt's end is reported. A copy is named after one version of its object, so
 //! a fenced attempt that makes one does no harm.
 //!
-//! *Invariant*: an outage never costs a copy. Every request waits through [`crate::outage`], and if that gives up, the later
-//! attempt fails like one whose upload has.
+//! *Invariant*: no failure costs a copy. If one can't be made, the later attempt fails, and the earlier object stays.
 
-use aws_sdk_s3::{Client, operation::head_object::HeadObjectOutput, types::ChecksumType};
+use aws_sdk_s3::operation::head_object::HeadObjectOutput;
 use futures::{StreamExt, TryStreamExt, stream};
 use millgrid_aws::objects::is_executable;
 use proto::{
@@ -17,9 +16,8 @@ use proto::{
 };
 
 use super::{
-    MAX_REQUESTS, MAX_TRANSFERS, Stage, StageFailure, UploadLabels,
-    object::ObjectUrl,
-    upload::{Original, completed},
+    MAX_REQUESTS, MAX_TRANSFERS, Stage, StageFailure, UploadLabels, object::ObjectUrl,
+    upload::Original,
 };
 
 /// An attempt whose outputs may replace those of an earlier attempt of its task.
@@ -38,6 +36,8 @@ pub struct LaterAttempt {
 struct EarlierObject {
     /// The object, with its present size.
     entry: ManifestEntry,
+    /// The stage that may read it.
+    reader: Stage,
     url: String,
     etag: String,
     executable: bool,
@@ -48,8 +48,8 @@ impl Stage {
     ///
     /// # Errors
     ///
-    /// When S3 or the source of `quota` is away for longer than the outage timeout. A copy that S3 refuses is left out,
-    /// because no other attempt would fare better.
+    /// When S3 or the source of `quota` is away for longer than the outage timeout. When S3 refuses a copy, the failure
+    /// is permanent, and the manifest's uploads are aborted.
     pub async fn keep_superseded(
         &self,
         attempt: &LaterAttempt,
@@ -60,9 +60,24 @@ impl Stage {
         // An entry without an upload is a reused object that stays as it is.
         entries.retain(|entry| !entry.upload_id.is_empty());
 
+        let kept = Box::pin(self.keep_all(attempt, entries.clone(), quota)).await;
+        if kept.as_ref().is_err_and(|failure| !failure.retryable) {
+            self.take_back_after_failure(entries, attempt.labels.job, &attempt.grid_prefix)
+                .await;
+        }
+        kept
+    }
+
+    async fn keep_all(
+        &self,
+        attempt: &LaterAttempt,
+        mut entries: Vec<ManifestEntry>,
+        quota: impl Future<Output = Result<Option<ResultQuota>, StageFailure>>,
+    ) -> Result<(), StageFailure> {
         if let Some(prefix) = &attempt.results_prefix {
-            let is_result =
-                |entry: &mut ManifestEntry| address(entry).to_string().starts_with(prefix);
+            let is_result = |entry: &mut ManifestEntry| {
+                ObjectUrl::of_entry(entry).to_string().starts_with(prefix)
+            };
             let results = entries.extract_if(.., is_result).collect();
             self.keep_results(attempt, results, prefix).await?;
         }
@@ -94,7 +109,7 @@ impl Stage {
     }
 
     /// Copies outputs with a destination of their own, within the limits of a failed attempt's files. They go into the
-    /// grid's own prefix, so the worker's own credentials must be able to read them.
+    /// grid's own prefix, which only the worker's own credentials may write.
     async fn keep_others(
         &self,
         attempt: &LaterAttempt,
@@ -125,6 +140,9 @@ impl Stage {
         objects.retain(|object| {
             let rest = space.checked_sub(object.entry.size);
             space = rest.unwrap_or(space);
+            if rest.is_none() {
+                tracing::warn!(url = %object.url, "a superseded output exceeds the space for copies, and isn't kept");
+            }
             rest.is_some()
         });
 
@@ -146,7 +164,7 @@ impl Stage {
         attempt: &LaterAttempt,
         entry: ManifestEntry,
     ) -> Result<Option<EarlierObject>, StageFailure> {
-        let object = address(&entry);
+        let object = ObjectUrl::of_entry(&entry);
         let job = Some(attempt.labels.job);
         let Ok(reader) = self.for_object(Use::Read, &object, job, &attempt.grid_prefix) else {
             return Ok(None);
@@ -160,62 +178,69 @@ impl Stage {
         let size = head.content_length().unwrap_or_default().max(0) as u64;
         Ok(Some(EarlierObject {
             entry: ManifestEntry { size, ..entry },
+            reader,
             url: object.to_string(),
             etag: head.e_tag().unwrap_or_default().to_owned(),
             executable: is_executable(head.metadata()),
         }))
     }
 
-    /// Copies an object, unless S3 refuses that for good.
+    /// Copies an object, unless someone has replaced or deleted it meanwhile.
     async fn keep_copy(
         &self,
         earlier: &EarlierObject,
         target: ObjectUrl,
         labels: &UploadLabels,
     ) -> Result<(), StageFailure> {
-        match self.copy_earlier(earlier, target, labels).await {
-            Err(failure) if !failure.retryable => {
-                tracing::warn!(%failure, "cannot keep a superseded output");
-                Ok(())
-            }
-            copied => copied,
+        let refusal = match Box::pin(self.copy_earlier(earlier, target, labels)).await {
+            Err(failure) if !failure.retryable => failure,
+            copied => return copied,
+        };
+        if Box::pin(earlier.is_gone()).await {
+            return Ok(());
         }
+
+        let what = format!(
+            "not overwritten, because the earlier result can't be kept; delete it, or submit a new job: {refusal}"
+        );
+        Err(StageFailure::permanent(&earlier.url, what))
     }
 
-    /// Makes a copy appear. The object's checksum isn't known here, but each part is copied only if its ETag still matches.
     async fn copy_earlier(
         &self,
         earlier: &EarlierObject,
         target: ObjectUrl,
         labels: &UploadLabels,
     ) -> Result<(), StageFailure> {
-        let url = target.to_string();
         let original = Original {
+            reader: &earlier.reader,
             entry: &earlier.entry,
+            checksum: None,
             etag: &earlier.etag,
             version: None,
             executable: earlier.executable,
+            origin: None,
         };
-        let copy = Box::pin(self.upload_copy(original, target, labels)).await?;
+        let copy = Box::pin(self.upload_copy(original, target.clone(), labels)).await?;
 
-        let request = |client: Client| {
-            client
-                .complete_multipart_upload()
-                .bucket(&copy.bucket)
-                .key(&copy.key)
-                .upload_id(&copy.upload_id)
-                .checksum_type(ChecksumType::FullObject)
-                .multipart_upload(completed(copy.part_etags.iter()))
-                .send()
-        };
-        match self.ask(&copy.bucket, request).await {
-            Ok(_) => Ok(()),
-            Err(error) => Err(StageFailure::of_request(&url, &error)),
+        let completion = self.complete_upload(&copy, labels).await;
+        if completion.is_err() {
+            self.abort(&target, &copy.upload_id).await;
         }
+        completion.map(drop)
     }
 }
 
 impl EarlierObject {
+    /// Whether the key surely no longer has this version.
+    async fn is_gone(&self) -> bool {
+        let object = ObjectUrl::of_entry(&self.entry);
+        match self.reader.head_version(&object, None).await {
+            Ok(head) => head.e_tag() != Some(self.etag.as_str()),
+            Err(status) => status == Some(404),
+        }
+    }
+
     fn copy_below(&self, prefix: &str) -> Result<ObjectUrl, StageFailure> {
         ObjectUrl::parse(&format!("{prefix}{}", copy_key(&self.url, &self.etag)))
     }
@@ -229,11 +254,4 @@ fn is_of_same_task(head: &HeadObjectOutput, labels: &UploadLabels) -> bool {
     ["millgrid-job", "millgrid-index"]
         .into_iter()
         .all(|name| found(name) == own.get(name))
-}
-
-fn address(entry: &ManifestEntry) -> ObjectUrl {
-    ObjectUrl {
-        bucket: entry.bucket.clone(),
-        key: entry.key.clone(),
-    }
 }

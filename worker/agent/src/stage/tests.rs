@@ -1,9 +1,11 @@
 //! Staging against an S3 endpoint on a local folder.
 #![allow(clippy::unwrap_used)]
 
+mod aws_habits;
 mod checkpoints;
 mod folders;
 mod mock_aws;
+mod other_stores;
 mod races;
 mod results;
 mod shipped;

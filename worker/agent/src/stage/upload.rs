@@ -2,7 +2,7 @@
 
 mod copy;
 
-use std::{collections::HashMap, fs::File, io, path::Path, sync::Arc};
+use std::{collections::HashMap, fs::File, io, path::Path, sync::Arc, time::Instant};
 
 use aws_sdk_s3::{
     Client,
@@ -15,7 +15,7 @@ use proto::{folders::Use, v1};
 use rustix::{buffer::spare_capacity, io::pread};
 use tokio::sync::SemaphorePermit;
 
-pub(super) use self::copy::Original;
+pub(super) use self::copy::{ORIGIN, Original};
 use super::{
     MAX_TRANSFERS, PART_LEN, Stage, StageFailure, UploadLabels,
     failure::{S3ErrorKind, describe, trouble},
@@ -49,12 +49,12 @@ impl Stage {
         let (upload, parts) = match streamed {
             Some(streamed) => streamed,
             None => {
+                let began = Instant::now();
                 let upload = self
                     .begin_upload(object, labels.with_mode(selected.executable))
                     .await?;
-                let sends = stream::iter(0..part_count(size))
-                    .map(|number| upload.send_of(&file, size, number));
-                let parts: Vec<Part> = sends.buffered(MAX_TRANSFERS).try_collect().await?;
+                let parts = upload.send_file(&file, size, selected.executable).await?;
+                self.inner.upload_starts.insert(upload.id(), began);
                 (upload, parts)
             }
         };
@@ -100,7 +100,7 @@ impl Stage {
             .map_err(|error| StageFailure::of_request(&url, &error))?;
         let id = created
             .upload_id
-            .ok_or_else(|| StageFailure::transient(&url, "S3 returned no upload ID"))?;
+            .ok_or_else(|| StageFailure::of_omission(&url, "the upload's id"))?;
         Ok(Upload {
             stage: self.clone(),
             object: object.clone(),
@@ -186,7 +186,29 @@ impl Upload {
             .map_err(|error| StageFailure::of_request(&url, &error))?;
         output
             .e_tag
-            .ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag for a part"))
+            .ok_or_else(|| StageFailure::of_omission(&url, "a part's ETag"))
+    }
+
+    /// Sends all parts of a file of `size` bytes.
+    async fn send_file(
+        &self,
+        file: &Arc<File>,
+        size: u64,
+        executable: bool,
+    ) -> Result<Vec<Part>, StageFailure> {
+        if size == 0 {
+            return Ok(vec![Part {
+                etag: Box::pin(self.send_empty(executable)).await?,
+                checksum: 0,
+                length: 0,
+            }]);
+        }
+
+        stream::iter(0..part_count(size))
+            .map(|number| self.send_of(file, size, number))
+            .buffered(MAX_TRANSFERS)
+            .try_collect()
+            .await
     }
 
     async fn send_of(
@@ -243,7 +265,7 @@ impl Upload {
                 .upload_id(&self.id)
                 .checksum_type(ChecksumType::FullObject)
                 .checksum_crc32_c(base64(checksum_of(&parts)))
-                .multipart_upload(completed(parts.iter().map(|part| &part.etag)))
+                .multipart_upload(completed(&parts))
                 .send()
         };
         let done = self.stage.ask(&self.object.bucket, request).await;
@@ -303,7 +325,7 @@ impl UploadLabels {
 
 #[derive(Clone)]
 pub(super) struct Part {
-    etag: String,
+    pub etag: String,
     checksum: u32,
     pub length: usize,
 }
@@ -317,16 +339,22 @@ fn checksum_of(parts: &[Part]) -> u32 {
     })
 }
 
-/// The parts with these ETags, as a completion names them.
-pub(super) fn completed<'a>(etags: impl Iterator<Item = &'a String>) -> CompletedMultipartUpload {
-    let parts = etags.zip(1..).map(|(etag, number)| {
-        CompletedPart::builder()
-            .part_number(number)
-            .e_tag(etag)
-            .build()
-    });
-    CompletedMultipartUpload::builder()
-        .set_parts(Some(parts.collect()))
+/// All parts of an upload, as a completion names them.
+fn completed(parts: &[Part]) -> CompletedMultipartUpload {
+    let mut list = CompletedMultipartUpload::builder();
+    for (part, number) in parts.iter().zip(1..) {
+        let checksum = base64(part.checksum);
+        list = list.parts(completed_part(number, &part.etag, Some(checksum)));
+    }
+    list.build()
+}
+
+/// One part as a completion names it, with `number` from 1 and a CRC32C in base64.
+pub(super) fn completed_part(number: i32, etag: &str, checksum: Option<String>) -> CompletedPart {
+    CompletedPart::builder()
+        .part_number(number)
+        .e_tag(etag)
+        .set_checksum_crc32_c(checksum)
         .build()
 }
 

@@ -12,16 +12,16 @@ use tokio::{
 use super::*;
 use crate::outage::Limit;
 
-/// A stage, a task's directory, and the heads of all requests.
-struct MockAws {
-    root: tempfile::TempDir,
-    stage: Stage,
+/// A stage, a task's directory, and the text of all requests.
+pub(super) struct MockAws {
+    pub root: tempfile::TempDir,
+    pub stage: Stage,
     requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl MockAws {
-    /// `answer` gets a request's head, and returns `STATUS|HEADER|...|BODY`. The bucket `paid` is opted into.
-    async fn start(answer: impl Fn(&str) -> String + Send + 'static) -> Self {
+    /// `answer` gets a request's head and body, and returns `STATUS|HEADER|...|BODY`. The bucket `paid` is opted into.
+    pub async fn start(answer: impl Fn(&str) -> String + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = client(&format!("http://{}", listener.local_addr().unwrap()));
         let requests = Arc::<Mutex<Vec<String>>>::default();
@@ -34,10 +34,9 @@ impl MockAws {
                 let length = head
                     .lines()
                     .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-                stream
-                    .read_exact(&mut vec![0; length.unwrap_or(0)])
-                    .await
-                    .unwrap();
+                let mut content = vec![0; length.unwrap_or(0)];
+                stream.read_exact(&mut content).await.unwrap();
+                head.push_str(&String::from_utf8_lossy(&content));
                 let answer = answer(&head);
                 let (lines, body) = answer.rsplit_once('|').unwrap();
                 let lines = lines.replacen('|', " \r\n", 1).replace('|', "\r\n");
@@ -88,13 +87,13 @@ impl MockAws {
         Ok(fs::read_to_string(file).unwrap())
     }
 
-    fn take_requests(&self) -> Vec<String> {
+    pub fn take_requests(&self) -> Vec<String> {
         std::mem::take(&mut *self.requests.lock().unwrap())
     }
 }
 
 /// The answer of a bucket with the one object `x`, which also takes uploads.
-fn bucket(request: &str) -> String {
+pub fn bucket(request: &str) -> String {
     let line = request.lines().next().unwrap();
     let body = match line.split(' ').next().unwrap() {
         "POST" if line.contains("?uploads") => {
@@ -110,13 +109,13 @@ fn bucket(request: &str) -> String {
     format!("200|etag: e|{body}")
 }
 
-fn error(status: u16, code: &str, message: &str) -> String {
+pub fn error(status: u16, code: &str, message: &str) -> String {
     format!(
         "{status}|server: AmazonS3|<Error><Code>{code}</Code><Message>{message}</Message></Error>"
     )
 }
 
-fn denied() -> String {
+pub fn denied() -> String {
     error(403, "AccessDenied", "Access Denied")
 }
 
