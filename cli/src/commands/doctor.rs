@@ -4,8 +4,12 @@ mod aws;
 mod backups;
 mod disks;
 mod route;
+mod store;
 
-use std::time::{Duration, SystemTime};
+use std::{
+    net::SocketAddr,
+    time::{Duration, SystemTime},
+};
 
 use cli_base::{
     connection::{context::Context, s3::Location},
@@ -17,6 +21,7 @@ use cli_base::{
         times::{self, certificate_remark, moment},
     },
 };
+use futures::future::join_all;
 use proto::v1::{
     ClusterStatus, GetCallerRequest, GetClusterStatusRequest, GetMemberRequest, Member, WorkerState,
 };
@@ -39,9 +44,9 @@ const RECOVERY_HINT: &str = "start the coordinators that are down, and check the
 
 /// Optional checks.
 #[derive(Debug, Clone, clap::Args)]
-#[command(before_help = "Examples:\n  millgrid doctor")]
+#[command(before_help = "Examples:\n  millgrid doctor\n  millgrid doctor --s3 s3://lab/jobs/")]
 pub struct Args {
-    /// Also write, read and delete a small object below this prefix
+    /// Also try the S3 requests of jobs below this prefix, from here and with a tiny job on up to 16 workers
     #[arg(long, value_name = "s3://BUCKET/PREFIX/")]
     s3: Option<String>,
 }
@@ -161,23 +166,67 @@ async fn coordinator(settings: &client::Settings, endpoint: &str, all_down: &mut
         }
     };
     let looked_up = began.elapsed();
-    let began = Instant::now();
-    for address in &addresses {
-        let why = match timeout(CALL_TIMEOUT, TcpStream::connect(address)).await {
-            Ok(Ok(_)) => continue,
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {} s", CALL_TIMEOUT.as_secs()),
-        };
-        let advice =
-            "is it running? check its machine, the security groups and the load balancer's targets";
-        return Finding::wrong(endpoint, format!("{address}: {why}"), advice);
-    }
-    let connected = began.elapsed();
+
+    let advice =
+        "is it running? check its machine, the security groups and the load balancer's targets";
+    let reached = match reach(&addresses).await {
+        Ok(reached) => reached,
+        Err(problems) => return Finding::wrong(endpoint, problems.join("; "), advice),
+    };
     *all_down = false;
+
     let asked = SystemTime::now();
-    match get_member(settings, endpoint).await {
-        Ok(member) => judge(endpoint, &member, asked, looked_up + connected),
+    let finding = match get_member(settings, endpoint).await {
+        Ok(member) => judge(endpoint, &member, asked, looked_up + reached.latency),
         Err(error) => Finding::wrong(endpoint, error.to_string(), error.hint()),
+    };
+    if finding.judgement == Judgement::Good && !reached.problems.is_empty() {
+        let detail = format!("it answers, but not at {}", reached.problems.join("; "));
+        return Finding::doubtful(endpoint, detail, advice);
+    }
+    finding
+}
+
+/// A name of which at least one address accepts connections.
+struct Reached {
+    /// The time of the quickest connection.
+    latency: Duration,
+    /// The addresses that fail, with their errors. A whole family that fails is left out: `localhost` has an IPv6 address
+    /// whether or not a server listens there.
+    problems: Vec<String>,
+}
+
+/// Connects to all addresses of a name. Fails, with each one's error, only if none accepts.
+async fn reach(addresses: &[SocketAddr]) -> Result<Reached, Vec<String>> {
+    let results = join_all(addresses.iter().copied().map(connect)).await;
+
+    let mut open = Vec::new();
+    let mut failed = Vec::new();
+    for (address, result) in addresses.iter().zip(results) {
+        match result {
+            Ok(latency) => open.push((address, latency)),
+            Err(why) => failed.push((address, format!("{address}: {why}"))),
+        }
+    }
+
+    let Some(latency) = open.iter().map(|(_, latency)| *latency).min() else {
+        return Err(failed.into_iter().map(|(_, problem)| problem).collect());
+    };
+    failed.retain(|(address, _)| {
+        open.iter()
+            .any(|(other, _)| other.is_ipv4() == address.is_ipv4())
+    });
+    let problems = failed.into_iter().map(|(_, problem)| problem).collect();
+    Ok(Reached { latency, problems })
+}
+
+/// The time that a TCP connection takes, or why there is none.
+async fn connect(address: SocketAddr) -> Result<Duration, String> {
+    let began = Instant::now();
+    match timeout(CALL_TIMEOUT, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => Ok(began.elapsed()),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err(format!("no answer within {} s", CALL_TIMEOUT.as_secs())),
     }
 }
 
@@ -454,5 +503,25 @@ fn workers(workers: &[proto::v1::Worker]) -> Finding {
             format!("{detail}; {}", others.join(", ")),
             "see `millgrid worker ls`",
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn one_address_of_a_name_is_enough() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let open = listener.local_addr().unwrap();
+        let closed: SocketAddr = "127.0.0.1:1".parse().unwrap();
+        let other_family: SocketAddr = "[::1]:1".parse().unwrap();
+
+        let reached = reach(&[other_family, closed, open]).await.unwrap();
+        assert_eq!(reached.problems.len(), 1);
+        assert!(reached.problems[0].starts_with("127.0.0.1:1: "));
+
+        let problems = reach(&[other_family, closed]).await.err().unwrap();
+        assert_eq!(problems.len(), 2);
     }
 }

@@ -1,5 +1,7 @@
 //! S3, as `millgrid cp` uses it. Endpoint, region and credentials are those of the AWS SDK's own environment.
 
+pub mod probe;
+
 use std::{
     collections::{BTreeSet, HashMap},
     env,

@@ -9,12 +9,12 @@ use aws_sdk_sts::config::ProvideCredentials;
 use cli_base::{
     connection::{context::Context, s3::Location},
     failure::Failure,
-    view::finding::Finding,
+    view::finding::{Finding, Judgement},
 };
 use millgrid_aws::{Access, CallError, configured_endpoint, root_cause};
 use tokio::time::timeout;
 
-use super::CALL_TIMEOUT;
+use super::{CALL_TIMEOUT, store};
 
 const IMDS_VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 const STS_VARIABLE: &str = "AWS_ENDPOINT_URL_STS";
@@ -22,8 +22,8 @@ const NOT_AWS: &str = "not asked, because the S3 endpoint isn't AWS";
 const NETWORK_HINT: &str =
     "check the network path to AWS: NAT gateway or VPC endpoints, security groups, DNS";
 
-/// One finding for each of the three. Below `prefix` an object is written, read and deleted.
-pub async fn findings(context: &Context, prefix: Option<Location>) -> [Finding; 3] {
+/// One finding for each of the three. If an object below `prefix` can be written, read and deleted, those of [`store`] follow.
+pub async fn findings(context: &Context, prefix: Option<Location>) -> Vec<Finding> {
     // Any region will do to read the endpoint, and with one the metadata service isn't asked.
     let shared = millgrid_aws::load(Access {
         region: Some("us-east-1".to_owned()),
@@ -41,16 +41,22 @@ pub async fn findings(context: &Context, prefix: Option<Location>) -> [Finding; 
     );
     let silent = |name| Finding::doubtful(name, "no answer", NETWORK_HINT);
     let s3 = s3.unwrap_or_else(|_| {
-        prefix.map_or_else(
+        prefix.as_ref().map_or_else(
             || silent("S3"),
             |_| Finding::wrong("S3", "no answer", NETWORK_HINT),
         )
     });
-    [
+    let is_writable = s3.judgement == Judgement::Good;
+    let mut findings = vec![
         metadata.unwrap_or_else(|_| silent("IMDS")),
         identity.unwrap_or_else(|_| silent("IAM")),
         s3,
-    ]
+    ];
+
+    if is_writable && let Some(prefix) = &prefix {
+        findings.extend(Box::pin(store::findings(context, prefix)).await);
+    }
+    findings
 }
 
 async fn metadata(applies: bool) -> Finding {
@@ -164,7 +170,7 @@ async fn s3(context: &Context, prefix: Option<&Location>) -> Finding {
         return match store.greet().await {
             Ok(()) => Finding::good(
                 name,
-                "it answers; `--s3 s3://BUCKET/PREFIX/` also tests your permissions",
+                "it answers; `--s3 s3://BUCKET/PREFIX/` also tries what jobs need of it",
             ),
             Err(failure) => {
                 let advice =
