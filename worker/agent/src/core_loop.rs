@@ -59,7 +59,7 @@ use crate::{
     image::Images,
     isolation::users::Users,
     keeper::Keeper,
-    logs::{cloudwatch::TaskLogs, spools::Spools},
+    logs::{cloudwatch::TaskLogs, spools::Spools, unstored::UnstoredLogs},
     machine::{self, disks::Disks, headroom::Headroom},
     node::Programs,
     session::{
@@ -137,6 +137,7 @@ struct Agent {
     spare_space: SpareSpace,
     /// The directories of discarded attempts whose logs are still being uploaded.
     lingering: HashMap<Key, PathBuf>,
+    unstored_logs: UnstoredLogs,
     /// Publications that are under way on the threads for staging.
     publishing: HashMap<Key, AbortHandle>,
     copying: HashMap<Key, copies::Copying>,
@@ -261,6 +262,7 @@ impl Agent {
         self.check_disk_space();
         self.check_headroom();
         self.sweep_homes();
+        self.expire_unstored_logs();
         self.stop_abandoned_builds();
 
         self.replace_old_keeper();
@@ -325,6 +327,9 @@ impl Agent {
     /// Checks the disks, so that a failure on a full disk isn't blamed on the task.
     fn check_disk_space(&mut self) {
         let mut which = self.disks.look();
+        if !which.is_empty() {
+            self.delete_unstored_logs();
+        }
         if which.is_empty() && matches!(self.old_keeper, contact::OldKeeper::Paused(_)) {
             proto::legacy::OLD_KEEPER.clone_into(&mut which);
         }

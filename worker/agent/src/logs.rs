@@ -3,4 +3,5 @@
 #[cfg_attr(not(feature = "aws"), path = "logs/cloudwatch/absent.rs")]
 pub(crate) mod cloudwatch;
 pub(crate) mod spools;
+pub(crate) mod unstored;
 mod wakeups;

@@ -447,8 +447,14 @@ impl Followers {
             joined.map_err(|error| Failure::local(format!("a log reader failed: {error}")))?;
 
         if let Err(Failure::Grid(error)) = &copied {
-            let note = format!("a log can't be read: {error}");
-            terminal::note(self.selection.quiet, &note);
+            let mut note = format!("a log can't be read: {error}");
+            if !error.hint().is_empty() {
+                note = format!("{note}; {}", error.hint());
+            }
+
+            // Even with `--quiet`: the missing output would pass for that of a silent task.
+            let is_quiet = false;
+            terminal::note(is_quiet, &note);
             return Ok(());
         }
         copied

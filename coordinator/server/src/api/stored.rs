@@ -48,7 +48,7 @@ enum StoredLogError {
     #[error("no such object")]
     Absent,
     /// This grid stores no logs.
-    #[error("this grid stores no logs of ended tasks")]
+    #[error("this grid has no S3 for logs, and the worker no longer has this one")]
     NoStore,
     /// The object differs from what the task wrote.
     #[error("the object at `{0}` is not what the task wrote")]
@@ -133,7 +133,7 @@ impl Stored {
                     let (code, hint) = match missing {
                         StoredLogError::NoStore => (
                             Code::FailedPrecondition,
-                            "set `grid_prefix` in the configuration of the coordinators",
+                            "workers keep logs for up to ten minutes; to store them, set the coordinators' `grid_prefix`",
                         ),
                         StoredLogError::Altered(_) => (
                             Code::DataLoss,

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use e2e::{CommandLine, Grid, Options, until};
+use e2e::{Cluster, CommandLine, Grid, NetworkMode, Options, until};
 
 use crate::SHORT_TIMEOUT;
 
@@ -220,4 +220,23 @@ fn a_log_that_a_killed_agent_had_not_stored_yet_is_stored_by_the_next() {
             output.stderr
         );
     }
+}
+
+#[test]
+fn without_s3_the_worker_keeps_the_log_of_an_ended_task() {
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
+    grid.start_with_worker();
+
+    for _ in 0..5 {
+        let output = grid.millgrid(["run", "--", "echo", "hello"]).ok();
+        assert_eq!(output.stdout, "hello\n");
+    }
+
+    let id = grid.submit(&["--wait", "--", "echo", "later"]);
+    grid.submit(&["--wait", "--", "true"]);
+    assert_eq!(grid.logs(id), "later\n");
+
+    grid.kill("worker-1");
+    grid.millgrid(["logs", "-f", "--quiet", &id.to_string()])
+        .complains(&["no S3 for logs", "grid_prefix"]);
 }

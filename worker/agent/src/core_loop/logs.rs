@@ -1,6 +1,6 @@
 //! Logs of attempts: measured when their process ends, stored, and let go.
 
-use std::{collections::BTreeMap, io, path::Path};
+use std::{collections::BTreeMap, io, path::Path, time::Instant};
 
 use bytes::Bytes;
 use log_format::proof::{Chunks, proof};
@@ -50,6 +50,41 @@ impl Agent {
         }
     }
 
+    /// Keeps a discarded attempt's spools if the grid has no place for them on S3, and returns whether it did.
+    pub(super) fn keep_unstored_log(&mut self, key: Key) -> bool {
+        if !self.session_record.grid_prefix.is_empty() {
+            return false;
+        }
+
+        let (stdout_bytes, stderr_bytes) = self.spools.close(key);
+        let bytes = stdout_bytes + stderr_bytes;
+        if bytes == 0 {
+            return false;
+        }
+
+        self.unstored_logs.keep(key, bytes, Instant::now());
+        true
+    }
+
+    /// Deletes the unstored logs that are too old or too many.
+    pub(super) fn expire_unstored_logs(&mut self) {
+        for key in self.unstored_logs.take_expired(Instant::now()) {
+            self.delete_spools(key);
+        }
+    }
+
+    /// Deletes all unstored logs.
+    pub(super) fn delete_unstored_logs(&mut self) {
+        for key in self.unstored_logs.take_all() {
+            self.delete_spools(key);
+        }
+    }
+
+    fn delete_spools(&self, key: Key) {
+        self.spools.forget(key);
+        self.sweeper.sweep_leftover(self.spools.directory(key));
+    }
+
     /// Takes note of where the grid's own objects of a session are.
     pub(super) fn set_session_record(&mut self, session_record: SessionRecord) {
         if self.session_record != session_record {
@@ -58,6 +93,8 @@ impl Agent {
             }
             self.session_record = session_record;
             self.uploads = None;
+            // Coordinators ask only an attempt's own session for its log, and another cluster uses the same keys.
+            self.delete_unstored_logs();
         }
         self.begin_uploads();
     }

@@ -126,6 +126,7 @@ pub(super) fn open(
         staging,
         works: StagingTracker::new(config.outage_timeout),
         lingering: HashMap::new(),
+        unstored_logs: Default::default(),
         publishing: HashMap::new(),
         copying: HashMap::new(),
         core: Core::new(core_settings(&config, jitter)?),

@@ -61,7 +61,7 @@ impl Agent {
         }
     }
 
-    /// Forgets an attempt, and deletes its files. If its logs are wanted and still being uploaded, their spools stay.
+    /// Forgets an attempt, and deletes its files. If its logs are wanted and not on S3, their spools stay.
     pub(super) fn discard(&mut self, key: Key, wants_logs: bool) {
         if let Some(node) = self.failed_nodes.get_mut(&key) {
             // This is called again when the node's files are uploaded.
@@ -94,6 +94,8 @@ impl Agent {
         if needs_spools {
             self.sweeper.sweep_work(&record.directory);
             self.lingering.insert(key, record.directory);
+        } else if wants_logs && self.keep_unstored_log(key) {
+            self.sweeper.sweep_work(&record.directory);
         } else {
             self.spools.forget(key);
             self.sweeper.sweep(record.directory);
@@ -119,6 +121,7 @@ impl Agent {
     /// Deletes the directories of attempts that this agent doesn't know.
     pub(super) fn sweep_leftovers(&self) {
         let known_keys = self.records.keys().chain(self.lingering.keys());
+        let known_keys = known_keys.chain(self.unstored_logs.keys());
         let mut known_names: BTreeSet<String> = known_keys.map(Key::to_string).collect();
         known_names.extend(self.prefetches.values().map(Prefetch::directory_name));
 
