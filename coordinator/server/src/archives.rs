@@ -1,6 +1,7 @@
 //! The expiry of archives: the leader deletes those whose pin has left the state (`docs/design/shipping.md`).
 
 use std::{
+    collections::HashMap,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -24,6 +25,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between sweeps.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 
+/// The time at which each unfinished upload was first listed, by its id.
+type FirstSeen = HashMap<String, SystemTime>;
+
 /// Sweeps at intervals while this coordinator leads.
 pub async fn expire(member: Arc<Member>) {
     let Some(running) = member
@@ -33,12 +37,13 @@ pub async fn expire(member: Arc<Member>) {
     else {
         return;
     };
+    let mut first_seen = FirstSeen::new();
     loop {
         sleep(CHECK_INTERVAL).await;
         if !running.leadership().borrow().leading {
             continue;
         }
-        if let Err(trouble) = sweep(&running, &member.bucket).await {
+        if let Err(trouble) = sweep(&running, &member.bucket, &mut first_seen).await {
             tracing::warn!(%trouble, "can't delete expired archives; trying again in an hour");
         }
         sleep(SWEEP_INTERVAL).await;
@@ -50,7 +55,11 @@ pub fn age(moment: SystemTime) -> Duration {
     moment.elapsed().unwrap_or_default()
 }
 
-async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
+async fn sweep(
+    running: &Running,
+    bucket: &Bucket,
+    first_seen: &mut FirstSeen,
+) -> Result<(), BucketError> {
     let mut token = None;
     loop {
         let (objects, next) = bucket.page_below(PREFIX, token).await?;
@@ -67,11 +76,14 @@ async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
             unused = unpinned(running, unused).await;
         }
         for key in unused {
-            // An archive without a pin gets one only by a new upload, which also changes this time.
-            match bucket.written(&key).await {
-                Ok(written) if age(written) > GRACE => bucket.delete(&key).await?,
-                Ok(_) | Err(BucketError::Absent) => {}
-                Err(trouble) => return Err(trouble),
+            if !is_abandoned(bucket, &key).await? {
+                continue;
+            }
+
+            // An upload that was completed just now has its pin by now, or notices the deletion.
+            let is_still_unpinned = !unpinned(running, vec![key.clone()]).await.is_empty();
+            if is_still_unpinned {
+                bucket.delete(&key).await?;
             }
         }
         token = next;
@@ -79,13 +91,38 @@ async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
             break;
         }
     }
-    for upload in bucket
-        .uploads(PREFIX)
-        .await?
-        .iter()
-        .filter(|upload| age(upload.started) > UPLOAD_LIFETIME)
-    {
-        bucket.abort_upload(&upload.key, &upload.id).await?;
+    abort_old_uploads(bucket, first_seen).await
+}
+
+/// Whether an archive without a pin has no open or recent upload, which alone could give it one.
+async fn is_abandoned(bucket: &Bucket, key: &str) -> Result<bool, BucketError> {
+    // On AWS, a deletion during an upload may win over its completion.
+    if !bucket.uploads_of(key).await?.is_empty() {
+        return Ok(false);
+    }
+
+    match bucket.written(key).await {
+        Ok(written) => Ok(age(written) > GRACE),
+        Err(BucketError::Absent) => Ok(false),
+        Err(trouble) => Err(trouble),
+    }
+}
+
+/// Aborts the uploads that are too old. One whose start the store doesn't tell counts from its first listing.
+async fn abort_old_uploads(bucket: &Bucket, first_seen: &mut FirstSeen) -> Result<(), BucketError> {
+    let uploads = bucket.uploads(PREFIX).await?;
+    let seen_before = std::mem::take(first_seen);
+
+    for upload in uploads {
+        let seen = seen_before
+            .get(&upload.id)
+            .copied()
+            .unwrap_or_else(SystemTime::now);
+        if age(upload.started.unwrap_or(seen)) > UPLOAD_LIFETIME {
+            bucket.abort_upload(&upload.key, &upload.id).await?;
+        } else {
+            first_seen.insert(upload.id, seen);
+        }
     }
     Ok(())
 }
@@ -96,4 +133,58 @@ async fn unpinned(running: &Running, mut keys: Vec<String>) -> Vec<String> {
     };
     keys.retain(|key| !is_archive_pinned(&state, key));
     keys
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::sync::mpsc;
+
+    use super::*;
+
+    /// A store whose objects are old, and which has one upload of `archives/open` without a start. Also returns the
+    /// requests that abort an upload.
+    fn store() -> (Bucket, mpsc::Receiver<String>) {
+        let (sender, aborts) = mpsc::channel();
+        let bucket = Bucket::fake(move |head| {
+            if head.starts_with("HEAD") {
+                return (
+                    "200 OK\r\nlast-modified: Wed, 01 Jan 2020 00:00:00 GMT",
+                    String::new(),
+                );
+            }
+            if head.starts_with("DELETE") {
+                sender.send(head.to_owned()).unwrap();
+                return ("204 No Content", String::new());
+            }
+            let upload = "<Upload><Key>grid/archives/open</Key><UploadId>id</UploadId></Upload>";
+            (
+                "200 OK",
+                format!("<ListMultipartUploadsResult>{upload}</ListMultipartUploadsResult>"),
+            )
+        });
+        (bucket, aborts)
+    }
+
+    #[tokio::test]
+    async fn an_old_archive_stays_while_it_is_uploaded_again() {
+        let (bucket, _aborts) = store();
+
+        assert!(!is_abandoned(&bucket, "archives/open").await.unwrap());
+        assert!(is_abandoned(&bucket, "archives/other").await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn an_upload_without_a_start_ages_from_its_first_listing() {
+        let (bucket, aborts) = store();
+        let mut first_seen = FirstSeen::new();
+
+        abort_old_uploads(&bucket, &mut first_seen).await.unwrap();
+        assert_eq!(aborts.try_iter().count(), 0);
+
+        *first_seen.get_mut("id").unwrap() -= 2 * UPLOAD_LIFETIME;
+        abort_old_uploads(&bucket, &mut first_seen).await.unwrap();
+        assert_eq!(aborts.try_iter().count(), 1);
+    }
 }

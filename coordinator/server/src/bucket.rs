@@ -1,6 +1,8 @@
 //! The grid's own objects on S3, below `grid_prefix`. Keys are relative to it.
 
 mod files;
+#[cfg(test)]
+mod tests;
 mod uploads;
 
 use std::{
@@ -52,6 +54,9 @@ pub enum BucketError {
     /// The object exists, but another program or a newer release wrote it.
     #[error("{0}")]
     Foreign(String),
+    /// The store doesn't implement this request, or answers it in another format than S3.
+    #[error("the store doesn't support `{0}` as S3 does")]
+    Unsupported(&'static str),
     /// S3 refused the request or didn't answer.
     #[error("{0}")]
     Refused(String),
@@ -210,12 +215,15 @@ impl Bucket {
             Precondition::IfAbsent => request.if_none_match("*"),
             Precondition::IfTagged(tag) => request.if_match(tag),
         };
-        request
-            .body(ByteStream::from(bytes))
-            .send()
-            .await
-            .map(drop)
-            .map_err(|error| self.trouble(&error))
+
+        let sent = request.body(ByteStream::from(bytes)).send().await;
+        sent.map(drop).map_err(|error| match self.trouble(&error) {
+            // AWS answers 404 if the object was deleted.
+            BucketError::Absent if matches!(only, Precondition::IfTagged(_)) => {
+                BucketError::Changed
+            }
+            trouble => trouble,
+        })
     }
 
     /// The time at which an object was last written.

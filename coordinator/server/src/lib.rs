@@ -29,6 +29,8 @@ mod checkpoints;
 mod clock;
 mod declared_pools;
 mod disk;
+#[cfg(test)]
+mod fake_service;
 mod fleet;
 mod history;
 mod insights;

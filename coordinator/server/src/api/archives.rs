@@ -53,10 +53,7 @@ impl Frontend {
         };
         let answer = match asked.upload_id.is_empty() || asked.dry_run {
             true => self.begin_upload(&extensions, &asked, &found).await?,
-            false => {
-                self.continue_upload(&extensions, &asked, &found.key)
-                    .await?
-            }
+            false => self.continue_upload(&extensions, &asked, &found).await?,
         };
         Ok(Response::new(answer))
     }
@@ -94,7 +91,7 @@ impl Frontend {
         &self,
         extensions: &Extensions,
         asked: &UploadArchiveRequest,
-        key: &str,
+        FindArchiveResponse { key, pinned }: &FindArchiveResponse,
     ) -> Result<UploadArchiveResponse, Status> {
         let bucket = &self.member.bucket;
         let upload_id = &asked.upload_id;
@@ -120,14 +117,20 @@ impl Frontend {
             Ok(()) => {}
             // An earlier try of this call may have completed the upload.
             Err(BucketError::Absent) => match bucket.written(key).await {
-                Ok(written) if age(written) < GRACE / 2 => {}
+                Ok(written) if *pinned || age(written) < GRACE / 2 => {}
                 Ok(_) | Err(BucketError::Absent) => return Err(upload_not_found()),
                 Err(trouble) => return Err(store_error(trouble)),
             },
             Err(trouble) => return Err(store_error(trouble)),
         }
         self.pin(extensions, asked).await?;
-        Ok(stored())
+
+        // On AWS an object has the age of its upload's start, so the leader may have deleted it before the pin.
+        match bucket.written(key).await {
+            Ok(_) => Ok(stored()),
+            Err(BucketError::Absent) => Err(upload_not_found()),
+            Err(trouble) => Err(store_error(trouble)),
+        }
     }
 
     /// The answer with the URLs of the first of these numbered parts.
@@ -190,7 +193,7 @@ fn stored() -> UploadArchiveResponse {
 }
 
 fn upload_not_found() -> Status {
-    let message = "the upload was aborted: it took more than two days, or a newer upload needed its share of your quota";
+    let message = "the upload was aborted: it took too long, or a newer upload needed its share of your quota";
     status::refused(
         Code::NotFound,
         ErrorReason::UploadNotFound,
@@ -200,14 +203,20 @@ fn upload_not_found() -> Status {
     )
 }
 
-/// The SDK has retried already, so clients must not. The error itself is only logged: it may name the grid's role.
+/// The SDK has retried already, so clients must not. S3's own error is only logged: it may name the grid's role.
 fn store_error(trouble: BucketError) -> Status {
     tracing::warn!(%trouble, "can't store an archive");
-    let hint = "try again; if it keeps failing, the coordinators' log has the error from S3";
+
+    let mut message = "the coordinator can't store archives on S3".to_owned();
+    let mut hint = "try again; if it keeps failing, the coordinators' log has the error from S3";
+    if matches!(trouble, BucketError::Unsupported(_)) {
+        message = format!("{message}: {trouble}");
+        hint = "shipping needs multipart uploads; `millgrid doctor --s3 s3://BUCKET/PREFIX/` lists what else the store lacks";
+    }
     status::refused(
         Code::Internal,
         ErrorReason::ArchiveStore,
-        "the coordinator can't store archives on S3",
+        &message,
         hint,
         "",
     )
@@ -216,6 +225,15 @@ fn store_error(trouble: BucketError) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_request_that_the_store_lacks_is_shown_to_the_caller() {
+        let lacking = store_error(BucketError::Unsupported("ListParts"));
+        assert!(lacking.message().contains("`ListParts`"), "{lacking}");
+
+        let denied = store_error(BucketError::Refused("role/secret".to_owned()));
+        assert!(!denied.message().contains("secret"), "{denied}");
+    }
 
     #[test]
     fn parts_cover_an_archive_of_any_size() {

@@ -1,19 +1,23 @@
 //! Multipart uploads whose parts clients send to presigned URLs.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
 
 use aws_sdk_s3::{
+    error::{ProvideErrorMetadata, SdkError},
     presigning::PresigningConfig,
     types::{CompletedMultipartUpload, CompletedPart},
 };
 
-use super::{Bucket, BucketError, MAX_NAMES, time_of};
+use super::{Bucket, BucketError, MAX_NAMES};
 
 /// An unfinished upload. The order is by age, oldest first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Upload {
-    /// The time at which the upload began.
-    pub started: SystemTime,
+    /// The time at which the upload began; SeaweedFS doesn't tell it.
+    pub started: Option<SystemTime>,
     /// S3's id of the upload.
     pub id: String,
     /// The object's key, relative to the grid's prefix.
@@ -40,13 +44,16 @@ impl Bucket {
             .create_multipart_upload()
             .bucket(&self.name)
             .key(self.key(key));
-        let begun = request.send().await.map_err(|error| self.trouble(&error))?;
+        let begun = request
+            .send()
+            .await
+            .map_err(|error| self.upload_trouble("CreateMultipartUpload", &error))?;
         begun
             .upload_id
             .ok_or_else(|| self.failed("S3 returned no upload id".to_owned()))
     }
 
-    /// The first 1,000 parts of an upload; [`BucketError::Absent`] if it was completed or aborted.
+    /// The parts of an upload, in order and each once; [`BucketError::Absent`] if it was completed or aborted.
     pub async fn parts(&self, key: &str, upload: &str) -> Result<Vec<Part>, BucketError> {
         let request = self
             .client()
@@ -55,15 +62,30 @@ impl Bucket {
             .bucket(&self.name)
             .key(self.key(key))
             .upload_id(upload);
-        let listed = request.send().await.map_err(|error| self.trouble(&error))?;
-        let parts = listed.parts().iter().filter_map(|part| {
-            Some(Part {
-                number: part.part_number?,
-                size: part.size?.try_into().ok()?,
-                tag: part.e_tag.clone()?,
-            })
-        });
-        Ok(parts.collect())
+        let mut pages = request.into_paginator().send();
+
+        // SeaweedFS lists a part as often as it was sent.
+        let mut parts = BTreeMap::new();
+        while let Some(page) = pages.next().await {
+            let page = page.map_err(|error| self.upload_trouble("ListParts", &error))?;
+            let listed = page.parts().iter().filter_map(|part| {
+                Some(Part {
+                    number: part.part_number?,
+                    size: part.size?.try_into().ok()?,
+                    tag: part.e_tag.clone()?,
+                })
+            });
+            parts.extend(listed.map(|part| (part.number, part)));
+        }
+
+        // It also lists no parts, instead of failing, for an upload that is gone.
+        if parts.is_empty() {
+            let open = self.uploads_of(key).await?;
+            if open.iter().all(|open| open.id != upload) {
+                return Err(BucketError::Absent);
+            }
+        }
+        Ok(parts.into_values().collect())
     }
 
     /// A URL that accepts one part of exactly `size` bytes, because its signature covers the `Content-Length` header.
@@ -122,7 +144,7 @@ impl Bucket {
             .send()
             .await
             .map(drop)
-            .map_err(|error| self.trouble(&error))
+            .map_err(|error| self.upload_trouble("CompleteMultipartUpload", &error))
     }
 
     /// Discards an upload with its parts, unless it is gone already.
@@ -144,25 +166,52 @@ impl Bucket {
         }
     }
 
+    /// The unfinished uploads of one key, oldest first.
+    pub async fn uploads_of(&self, key: &str) -> Result<Vec<Upload>, BucketError> {
+        let mut uploads = self.uploads(key).await?;
+        uploads.retain(|upload| upload.key == key);
+        Ok(uploads)
+    }
+
+    /// Like [`Self::uploads`], for a prefix that has the upload with this id. MinIO takes a prefix for a whole key, so if
+    /// that upload is missing, the whole bucket's are listed.
+    pub async fn uploads_beside(&self, id: &str, prefix: &str) -> Result<Vec<Upload>, BucketError> {
+        let uploads = self.uploads(prefix).await?;
+        if uploads.iter().any(|upload| upload.id == id) {
+            return Ok(uploads);
+        }
+
+        let mut uploads = self.list_uploads(String::new()).await?;
+        uploads.retain(|upload| upload.key.starts_with(prefix));
+        Ok(uploads)
+    }
+
     /// The unfinished uploads below a prefix, oldest first.
     pub async fn uploads(&self, prefix: &str) -> Result<Vec<Upload>, BucketError> {
+        self.list_uploads(self.key(prefix)).await
+    }
+
+    /// The grid's unfinished uploads below a prefix of the whole bucket.
+    async fn list_uploads(&self, bucket_prefix: String) -> Result<Vec<Upload>, BucketError> {
         let mut request = self
             .client()
             .await?
             .list_multipart_uploads()
             .bucket(&self.name)
-            .prefix(self.key(prefix));
+            .prefix(bucket_prefix);
         let mut uploads = Vec::new();
         loop {
             let page = request
                 .clone()
                 .send()
                 .await
-                .map_err(|error| self.trouble(&error))?;
+                .map_err(|error| self.upload_trouble("ListMultipartUploads", &error))?;
             uploads.extend(page.uploads().iter().filter_map(|upload| {
                 let key = upload.key()?.strip_prefix(&self.prefix)?.to_owned();
                 Some(Upload {
-                    started: time_of(upload.initiated()),
+                    started: upload
+                        .initiated()
+                        .and_then(|time| SystemTime::try_from(*time).ok()),
                     id: upload.upload_id.clone()?,
                     key,
                 })
@@ -178,5 +227,23 @@ impl Bucket {
                 .set_key_marker(page.next_key_marker)
                 .set_upload_id_marker(page.next_upload_id_marker);
         }
+    }
+
+    /// Like [`Self::trouble`], but names a request that the store lacks.
+    fn upload_trouble<E>(&self, request: &'static str, error: &SdkError<E>) -> BucketError
+    where
+        E: std::error::Error + ProvideErrorMetadata + 'static,
+    {
+        let trouble = self.trouble(error);
+        let SdkError::ServiceError(answer) = error else {
+            return trouble;
+        };
+
+        let status = answer.raw().status();
+        let is_malformed = status.is_success() && error.code().is_none();
+        if is_malformed || status.as_u16() == 501 {
+            return BucketError::Unsupported(request);
+        }
+        trouble
     }
 }

@@ -175,12 +175,26 @@ pub fn silence(config: &Config) -> Duration {
 /// Writes the leader's heartbeat to S3.
 pub async fn beat(bucket: &Bucket, cluster_id: &str) -> Result<(), BucketError> {
     bucket
-        .put(
-            LEADS,
-            format!("{cluster_id} {:016x}\n", random()).into(),
-            Precondition::Always,
-        )
+        .put(LEADS, new_beat(cluster_id), Precondition::Always)
         .await
+}
+
+/// Whether the store refuses writes whose condition is false, as the claim needs. Only a leader that has written its
+/// heartbeat may ask: a write that gets through is one more.
+pub async fn is_enforced(bucket: &Bucket, cluster_id: &str) -> Result<bool, BucketError> {
+    let stale_tag = "\"00000000000000000000000000000000\"";
+    for condition in [Precondition::IfAbsent, Precondition::IfTagged(stale_tag)] {
+        match bucket.put(LEADS, new_beat(cluster_id), condition).await {
+            Ok(()) => return Ok(false),
+            Err(BucketError::Changed) => {}
+            Err(trouble) => return Err(trouble),
+        }
+    }
+    Ok(true)
+}
+
+fn new_beat(cluster_id: &str) -> Bytes {
+    format!("{cluster_id} {:016x}\n", random()).into()
 }
 
 /// The heartbeat object's content. Contents are compared instead of times, so clock skew doesn't matter.

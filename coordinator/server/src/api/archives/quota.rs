@@ -68,7 +68,10 @@ pub(super) async fn begin_upload(
     // The upload exists before anything is counted, so of two that begin at once, the later sees the earlier.
     let id = bucket.begin_upload(key).await.map_err(store_error)?;
     let counted = async {
-        let uploads = bucket.uploads(split(key).0).await.map_err(store_error)?;
+        let uploads = bucket
+            .uploads_beside(&id, split(key).0)
+            .await
+            .map_err(store_error)?;
         let remaining_quota = check(bucket, key, quota_gib).await?;
         for upload in excess(&uploads, &id, remaining_quota) {
             bucket
@@ -110,14 +113,12 @@ fn split(key: &str) -> (&str, &str) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::SystemTime;
-
     use super::*;
 
     #[test]
     fn the_oldest_uploads_give_way() {
         let upload = |id: &str| Upload {
-            started: SystemTime::UNIX_EPOCH,
+            started: None,
             id: id.to_owned(),
             key: "a/b-10".to_owned(),
         };

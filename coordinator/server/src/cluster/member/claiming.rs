@@ -54,6 +54,7 @@ impl Member {
         let mut troubled = false;
         let mut published = false;
         let mut paused = false;
+        let mut has_probed = false;
         while self.ending.decided().is_none() {
             let leads = leadership.borrow_and_update().leading;
             let checked = self.bucket.within(CHECK_TIMEOUT, async {
@@ -75,6 +76,14 @@ impl Member {
                 _ => {}
             }
             troubled = checked.is_err();
+
+            let has_beaten = leads && !troubled && self.ending.decided().is_none();
+            if has_beaten && !has_probed {
+                has_probed = true;
+                let cluster_id = running.cluster_id().to_owned();
+                tokio::spawn(Arc::clone(&self).probe_conditional_writes(cluster_id));
+            }
+
             match (
                 std::mem::replace(&mut paused, troubled && running.is_unconfirmed()),
                 paused,
@@ -97,6 +106,21 @@ impl Member {
                 () = sleep(prefix_lock::look(&self.config)) => {}
                 () = unconfirmed => {}
                 _ = leadership.wait_for(|now| now.leading && !leads) => {}
+            }
+        }
+    }
+
+    /// Warns if the store can't protect the claim.
+    async fn probe_conditional_writes(self: Arc<Self>, cluster_id: String) {
+        let probe = prefix_lock::is_enforced(&self.bucket, &cluster_id);
+        match self.bucket.within(CHECK_TIMEOUT, probe).await {
+            Ok(true) => {}
+            Ok(false) => warn!(
+                "the S3 store ignores conditional writes, so two clusters that claim `grid_prefix` at once can both accept \
+                 jobs for some seconds; give each grid its own prefix, and run one `restore` or `recover` at a time"
+            ),
+            Err(trouble) => {
+                warn!(%trouble, "can't check whether the S3 store has conditional writes")
             }
         }
     }
@@ -284,6 +308,12 @@ impl Member {
             debug!("not all coordinators of `bootstrap` are there yet");
             return Ok(());
         };
+        // Only one coordinator writes the claim: a store that ignores conditions would let each found its own cluster.
+        let is_founder = places.iter().all(|place| place.id >= mine.id);
+        if !is_founder {
+            return Ok(());
+        }
+
         // Each coordinator is asked directly: its record on S3 may describe a disk that is gone.
         let tls = self.tls.client();
         let answers = join_all(places.iter().map(|place| ask_who(&place.address, &tls))).await;
