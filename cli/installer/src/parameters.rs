@@ -64,10 +64,6 @@ impl<'a> Parameters<'a> {
                 if existing.contains(&key_name) && existing.contains(&cert_name) {
                     continue;
                 }
-                // The certificate is written last, so that it never stands beside another key.
-                if existing.contains(&cert_name) {
-                    self.delete(vec![cert_name.clone()]).await?;
-                }
                 let hosts = if role == Role::Renewer {
                     self.hosts(coordinator)
                 } else {
@@ -75,8 +71,16 @@ impl<'a> Parameters<'a> {
                 };
                 let key = client::new_key();
                 let cert = certificates::sign(self.state, role, coordinator, &hosts, &key)?;
-                self.put(&key_name, &key).await?;
-                self.put(&cert_name, &cert).await?;
+
+                // A missing half is written last, so that an interruption leaves no pair that doesn't match. The other
+                // is overwritten, because AWS needs 30 s between deleting a parameter and creating it again.
+                let mut writes = [(&key_name, &key), (&cert_name, &cert)];
+                if existing.contains(&cert_name) {
+                    writes.reverse();
+                }
+                for (name, value) in writes {
+                    self.put(name, value).await?;
+                }
             }
         }
         Ok(())

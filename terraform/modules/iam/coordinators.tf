@@ -121,7 +121,7 @@ data "aws_iam_policy_document" "coordinator" {
 
     content {
       sid       = "Events"
-      actions   = ["events:PutEvents"]
+      actions   = ["events:PutEvents", "events:DescribeEventBus"]
       resources = [statement.value]
 
       condition {

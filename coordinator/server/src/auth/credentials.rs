@@ -33,6 +33,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_SESSIONS: usize = 4_096;
 /// The bound of AWS on a session policy (docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRole.html).
 const POLICY_BYTES: usize = 2_048;
+const POLICY_HINT: &str = "list fewer prefixes in `data_read` and `data_write`";
+const ROLE_HINT: &str = "the coordinators need sts:AssumeRole for it";
 
 /// The last answer of AWS, and until when it is used. Its lock is held while AWS is asked.
 type Session = tokio::sync::Mutex<Option<(Instant, Result<Credentials, Status>)>>;
@@ -71,12 +73,11 @@ impl Broker {
                 "the prefixes make a policy of {} bytes, but AWS allows {POLICY_BYTES}",
                 policy.len()
             );
-            let hint = "list fewer prefixes in `data_read` and `data_write`";
             return Err(status::refused(
                 Code::FailedPrecondition,
                 ErrorReason::NoCredentials,
                 &message,
-                hint,
+                POLICY_HINT,
                 "",
             ));
         }
@@ -130,7 +131,7 @@ impl Broker {
         };
         let assumed = timeout(REQUEST_TIMEOUT, assumed)
             .await
-            .map_err(|_| no_credentials(Code::Unavailable, "no answer in time"))??;
+            .map_err(|_| no_credentials(Code::Unavailable, "no answer in time", ROLE_HINT))??;
         Ok(Credentials {
             access_key_id: assumed.access_key_id,
             secret_access_key: assumed.secret_access_key,
@@ -144,26 +145,22 @@ impl Broker {
 
 /// Callers wait while STS is unavailable. Waiting can't cure a denial, so that fails at once.
 fn not_assumed(error: &CallError) -> Status {
-    no_credentials(
-        if error.is_transient {
-            Code::Unavailable
-        } else {
-            Code::FailedPrecondition
-        },
-        &error.to_string(),
-    )
+    let code = if error.is_transient {
+        Code::Unavailable
+    } else {
+        Code::FailedPrecondition
+    };
+
+    // AWS has a second, unpublished limit on the compressed policy.
+    let is_too_large = error.code.as_deref() == Some("PackedPolicyTooLarge");
+    let hint = if is_too_large { POLICY_HINT } else { ROLE_HINT };
+    no_credentials(code, &error.to_string(), hint)
 }
 
-fn no_credentials(code: Code, why: &str) -> Status {
+fn no_credentials(code: Code, why: &str, hint: &str) -> Status {
     let message = format!("AWS STS gives no credentials for `data_role`: {why}");
     tracing::warn!(target: "coordinator::credentials", "{message}");
-    status::refused(
-        code,
-        ErrorReason::NoCredentials,
-        &message,
-        "the coordinators need sts:AssumeRole for it",
-        "",
-    )
+    status::refused(code, ErrorReason::NoCredentials, &message, hint, "")
 }
 
 /// The owner as CloudTrail shows it.
@@ -219,4 +216,37 @@ fn policy(partition: &str, folders: &Folders) -> String {
         );
     }
     json!({"Version": "2012-10-17", "Statement": statements}).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use tonic_types::StatusExt;
+
+    use super::*;
+    use crate::fake_service;
+
+    /// The hint of the refusal when STS answers with this error code.
+    async fn hint_after(code: &'static str) -> String {
+        let access = fake_service::serve(move |_| {
+            let body = format!("<ErrorResponse><Error><Code>{code}</Code></Error></ErrorResponse>");
+            ("400 Bad Request", body)
+        });
+        let broker = Broker {
+            arn: "arn:aws:iam::123456789012:role/data".to_owned(),
+            access,
+            role: OnceCell::new(),
+            sessions: Mutex::default(),
+        };
+
+        let refusal = broker.assume("ada", "{}").await.err().unwrap();
+        refusal.get_details_error_info().unwrap().metadata["hint"].clone()
+    }
+
+    #[tokio::test]
+    async fn a_policy_that_packs_badly_is_not_blamed_on_the_role() {
+        assert_eq!(hint_after("PackedPolicyTooLarge").await, POLICY_HINT);
+        assert_eq!(hint_after("AccessDenied").await, ROLE_HINT);
+    }
 }

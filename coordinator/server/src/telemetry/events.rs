@@ -54,9 +54,11 @@ impl Sink for Events {
         if self.unsent.is_empty() {
             self.begin(round).await;
         }
-        let Some(bridge) = &self.bridge else {
+        let Some(bridge) = &mut self.bridge else {
             return Ok(());
         };
+
+        bridge.check_bus().await?;
         loop {
             let before = self.unsent.len();
             match bridge.put(&mut self.unsent, round).await {

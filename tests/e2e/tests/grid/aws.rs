@@ -294,6 +294,25 @@ fn a_low_quota_refuses_an_unreadable_one_warns_and_a_plan_leaves_nothing() {
 }
 
 #[test]
+fn a_certificate_without_its_key_is_overwritten_before_the_key_is_written() {
+    let laptop = Laptop::new();
+    laptop.up("--yes").exits(1);
+    let key = laptop.account.lock().unwrap().parameters.remove(0);
+    assert_eq!(key["Name"], "/lab/c1/key");
+
+    laptop
+        .aws("up lab --yes")
+        .exits(1)
+        .complains(&["VpcLimitExceeded"]);
+
+    assert!(laptop.last_request(".DeleteParameters").is_none());
+    let written = laptop.account.lock().unwrap().parameters.split_off(11);
+    assert_eq!(written.len(), 2);
+    assert_eq!(written[0]["Name"], "/lab/c1/cert");
+    assert_eq!(written[1]["Name"], "/lab/c1/key");
+}
+
+#[test]
 fn a_failed_up_keeps_a_private_state_and_the_same_keys_which_no_export_has() {
     let laptop = Laptop::new();
     let state = laptop.state();

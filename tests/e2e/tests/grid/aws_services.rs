@@ -59,6 +59,11 @@ fn a_grid_forms_without_a_404_reports_through_the_sdks_and_does_not_wait_out_a_d
             Reply::new(200, "").header("smithy-protocol", "rpc-v2-cbor")
         } else if head.contains("CreateLogStream") {
             Reply::new(400, r#"{"__type": "ResourceAlreadyExistsException"}"#)
+        } else if head.contains("PutLogEvents") {
+            Reply::new(
+                200,
+                r#"{"rejectedLogEventsInfo": {"tooOldLogEventEndIndex": 1}}"#,
+            )
         } else {
             Reply::new(200, "{}")
         }
@@ -128,4 +133,7 @@ fn a_grid_forms_without_a_404_reports_through_the_sdks_and_does_not_wait_out_a_d
                 .any(|request| parts.iter().all(|part| request.contains(part)))
         });
     }
+    until("the worker warns of dropped lines", SHORT_TIMEOUT, || {
+        grid.log("worker-1").contains("too old or too new")
+    });
 }

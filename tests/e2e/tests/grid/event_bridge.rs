@@ -126,3 +126,28 @@ fn every_end_is_sent_after_an_outage_a_lost_leader_and_a_move_to_the_history() {
     assert!(!format!("{:?}", service.received()).contains("hunter2"));
     grid.dev("restart", &[&leader]).ok();
 }
+
+#[test]
+fn events_for_a_bus_that_does_not_exist_wait_and_fail_the_doctor() {
+    let url = e2e::serve(|head, _| {
+        if head.contains("AWSEvents.DescribeEventBus") {
+            return (
+                400,
+                json!({"__type": "ResourceNotFoundException"}).to_string(),
+            );
+        }
+        (200, json!({"Entries": [{"EventId": "1"}]}).to_string())
+    });
+    let grid = Grid::start(Options::default());
+    let bus = EventBridge::BUS;
+    grid.reconfigure(|lines| format!("event_bus = '{bus}'\nevent_endpoint = '{url}'\n{lines}"));
+
+    grid.submit(&["--wait", "--", "true"]);
+    until("the status names the bus", SHORT_TIMEOUT, || {
+        let status = grid.millgrid(["cluster", "status"]);
+        status.stdout.contains("correct `event_bus`")
+    });
+
+    let findings = grid.millgrid(["doctor"]).exits(1).stdout;
+    assert!(findings.contains("ResourceNotFoundException"), "{findings}");
+}

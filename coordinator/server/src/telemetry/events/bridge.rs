@@ -1,6 +1,6 @@
 //! `PutEvents` of Amazon EventBridge, which may take some entries of a request and refuse the others.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aws_sdk_eventbridge::{
     Client, config,
@@ -27,6 +27,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that EventBridge counts for an entry besides its detail, at most.
 const ENTRY_OVERHEAD: usize = 100;
 
+/// The time for which a bus counts as existing after a check.
+const BUS_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
 /// One event of a request.
 pub type Entry = PutEventsRequestEntry;
 
@@ -34,6 +37,8 @@ pub type Entry = PutEventsRequestEntry;
 pub struct Bridge {
     bus: EventBus,
     client: OnceCell<Client>,
+    /// The time of the last check that didn't find the bus missing.
+    bus_checked: Option<Instant>,
 }
 
 impl Bridge {
@@ -41,6 +46,7 @@ impl Bridge {
         Self {
             bus,
             client: OnceCell::new(),
+            bus_checked: None,
         }
     }
 
@@ -61,6 +67,33 @@ impl Bridge {
             .source("millgrid")
             .detail_type(kind);
         entry.detail(detail.to_string()).build()
+    }
+
+    /// Fails if the bus doesn't exist, in which case `PutEvents` would discard events and report success. Other failures
+    /// are ignored, so that a role without `events:DescribeEventBus` still sends.
+    pub async fn check_bus(&mut self) -> Result<(), DeliveryError> {
+        if self
+            .bus_checked
+            .is_some_and(|checked| checked.elapsed() < BUS_CHECK_INTERVAL)
+        {
+            return Ok(());
+        }
+
+        let client = self.client.get_or_init(|| self.connect()).await;
+        let described = client.describe_event_bus().name(&self.bus.arn).send().await;
+        let code = described
+            .err()
+            .and_then(|error| CallError::from(error).code);
+        if let Some(code @ "ResourceNotFoundException") = code.as_deref() {
+            let message = format!(
+                "the bus {} doesn't exist; create it, or correct `event_bus`",
+                self.bus.arn
+            );
+            return Err(refused(code, &message));
+        }
+
+        self.bus_checked = Some(Instant::now());
+        Ok(())
     }
 
     /// Sends each entry once. Entries that were not taken stay in `entries`, and the error says why for one of them.

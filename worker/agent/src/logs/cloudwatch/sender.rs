@@ -33,6 +33,7 @@ pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiv
         group,
         name,
         exists: false,
+        is_rejecting: false,
     };
     let mut events = Events::default();
     loop {
@@ -69,6 +70,8 @@ struct Stream {
     group: String,
     name: String,
     exists: bool,
+    /// Whether CloudWatch dropped events of the last batch.
+    is_rejecting: bool,
 }
 
 impl Stream {
@@ -100,6 +103,16 @@ impl Stream {
         self.exists = !sent
             .as_ref()
             .is_err_and(|error| error.code.as_deref() == Some("ResourceNotFoundException"));
-        sent.map(drop)
+
+        // Events with a time outside its limits are dropped in a call that succeeds.
+        let is_rejecting = sent?.rejected_log_events_info.is_some();
+        if is_rejecting && !self.is_rejecting {
+            tracing::warn!(
+                group = self.group,
+                "CloudWatch Logs drops lines as too old or too new; check this machine's clock"
+            );
+        }
+        self.is_rejecting = is_rejecting;
+        Ok(())
     }
 }

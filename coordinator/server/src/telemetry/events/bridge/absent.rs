@@ -22,6 +22,10 @@ impl Bridge {
         match *self {}
     }
 
+    pub async fn check_bus(&mut self) -> Result<(), DeliveryError> {
+        match *self {}
+    }
+
     pub async fn put(
         &self,
         _entries: &mut Vec<Entry>,
