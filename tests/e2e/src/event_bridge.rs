@@ -63,6 +63,9 @@ impl Received {
             );
             return (200, json!({}));
         }
+        if head.contains("AWSEvents.DescribeEventBus") {
+            return (200, json!({"Arn": EventBridge::BUS}));
+        }
         let entries = body["Entries"].as_array().unwrap();
         assert!(head.contains("/eu-west-3/events/aws4_request"), "{head}");
         assert!(head.contains("AWSEvents.PutEvents"), "{head}");
