@@ -108,7 +108,6 @@ def test_the_chart_runs_a_job_without_any_values(cluster):
         *cluster.space.pods("admin"), "tar", "-cC", "/run/millgrid", "ca.pem", "admin.pem", "admin.key"
     )
     cluster("submit", "--wait", "--", "true")
-    # Without a bucket, only a running task has a log.
     cluster.start_long_job()
     cluster.uninstall()
     cluster.space.run("kubectl", "delete", "pvc", "--all")

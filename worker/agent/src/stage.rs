@@ -48,6 +48,8 @@ mod web;
 
 use std::{
     collections::BTreeSet,
+    fs::File,
+    io::{self, Read},
     os::fd::AsRawFd,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
@@ -218,7 +220,7 @@ impl Stage {
     /// # Errors
     ///
     /// When the cache's directory can't be made or read.
-    pub fn new(settings: Settings) -> std::io::Result<Stage> {
+    pub fn new(settings: Settings) -> io::Result<Stage> {
         let access = Access {
             endpoint: settings.s3_endpoint,
             region: settings.region,
@@ -244,7 +246,7 @@ impl Stage {
         cache_dir: PathBuf,
         disk_bytes: Option<u64>,
         input_servers: Downloader,
-    ) -> std::io::Result<Stage> {
+    ) -> io::Result<Stage> {
         let cache = cache::Cache::open(&cache_dir)?.within(disk_bytes.unwrap_or(u64::MAX));
         let transfers = Semaphore::new(TRANSFER_MIB as usize);
         let requests = Semaphore::new(WORKER_REQUESTS);
@@ -306,6 +308,13 @@ impl Stage {
         // The SDK reopens the path for retries; going through the descriptor ensures that it gets the same file.
         let file = files::open(path).map_err(|error| StageFailure::permanent(url, error))?;
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+
+        // Without a checksum the SDK would stream the file as `aws-chunked`, which Garage refuses over HTTP.
+        let content = file.try_clone();
+        let checksum = on_disk(length, move || checksum_of_start(content?, length))
+            .await
+            .map_err(|error| StageFailure::permanent(url, error))?;
+
         let bucket = &bucket;
         let key = &key;
         let path = &path;
@@ -320,6 +329,7 @@ impl Stage {
                 .put_object()
                 .bucket(bucket)
                 .key(key)
+                .checksum_crc32_c(upload::base64(checksum))
                 .body(body)
                 .send()
                 .await
@@ -364,13 +374,20 @@ impl Stage {
 /// Reads or writes so many bytes of a file; on a thread that may block, unless they are few.
 async fn on_disk<T: Send + 'static>(
     bytes: u64,
-    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
-) -> std::io::Result<T> {
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     if bytes <= QUICK_BYTES {
         work()
     } else {
         tokio::task::spawn_blocking(work).await?
     }
+}
+
+/// The CRC32C of the first `length` bytes of a file that was just opened.
+fn checksum_of_start(file: File, length: u64) -> io::Result<u32> {
+    let mut hasher = crc32c::Crc32cWriter::new(io::sink());
+    io::copy(&mut file.take(length), &mut hasher)?;
+    Ok(hasher.crc32c())
 }
 
 #[cfg(test)]

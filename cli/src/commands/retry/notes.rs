@@ -6,7 +6,10 @@ use cli_base::{
     connection::context::Context,
     view::{advice, counted},
 };
-use proto::v1::Job;
+use proto::{
+    limits::{FAILED_BYTES, FAILED_FILES},
+    v1::Job,
+};
 
 /// The most jobs that a sentence names.
 const NAMED_JOBS: usize = 10;
@@ -67,6 +70,18 @@ pub fn rerun_successes(id: u64, count: u64, revisions: &BTreeSet<u32>, context: 
     for revision in revisions {
         context.note(&format!(
             "  millgrid job fetch {id} --revision {revision} --to DIR"
+        ));
+    }
+}
+
+/// Says how little is kept of the earlier outputs that have a destination of their own, if the job has any.
+pub fn limited_copies(job: &Job, context: &Context) {
+    let mut outputs = job.spec.iter().flat_map(|spec| &spec.outputs);
+    if outputs.any(|output| !output.to_grid) {
+        let gib = FAILED_BYTES >> 30;
+        context.note(&format!(
+            "outputs with a destination of your own are overwritten; up to {FAILED_FILES} files and {gib} GiB of each task \
+             are kept for a day"
         ));
     }
 }

@@ -49,6 +49,9 @@ impl<'a> Sender<'a> {
         let rerun = succeeded(before).saturating_sub(succeeded(&job));
         if rerun > 0 {
             notes::rerun_successes(job.id, rerun, &revisions, self.context);
+            if !revisions.is_empty() {
+                notes::limited_copies(before, self.context);
+            }
         }
         Ok(job)
     }

@@ -145,11 +145,11 @@ impl<'s> Planner<'s> {
         rivals
             .iter()
             .filter(|rival| rival.requirements().shape_on(descriptor).is_some())
-            .all(|rival| self.is_served_before(job_id, rival.job_id()))
+            .all(|rival| self.always_precedes(job_id, rival.job_id()))
     }
 
     /// Whether a job is served before another whatever their queues' fair shares are.
-    fn is_served_before(&self, one_id: u64, other_id: u64) -> bool {
+    fn always_precedes(&self, one_id: u64, other_id: u64) -> bool {
         let one = &self.job(one_id).settings;
         let other = &self.job(other_id).settings;
         if one.queue == other.queue {

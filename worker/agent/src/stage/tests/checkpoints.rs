@@ -126,7 +126,7 @@ async fn holes_are_neither_uploaded_nor_filled() {
         ("many", (1..60).map(|at| at << 33).collect()),
     ];
     for (name, offsets) in &layouts {
-        let file = fs::File::create(grid.directory().join("ckpt").join(name)).unwrap();
+        let file = File::create(grid.directory().join("ckpt").join(name)).unwrap();
         file.set_len(SIZE).unwrap();
         offsets.iter().for_each(|offset| {
             file.write_all_at(&(!offset).to_le_bytes(), *offset)
@@ -136,7 +136,7 @@ async fn holes_are_neither_uploaded_nor_filled() {
     grid.save(1).await.unwrap();
     let folder = grid.restore(2).await;
     for (name, offsets) in layouts {
-        let file = fs::File::open(folder.join(name)).unwrap();
+        let file = File::open(folder.join(name)).unwrap();
         assert!(
             file.metadata()
                 .is_ok_and(|found| found.len() == SIZE && found.blocks() < 1 << 20),

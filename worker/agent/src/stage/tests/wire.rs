@@ -161,7 +161,7 @@ async fn a_flipped_byte_is_found_and_never_cached() {
             .put_object("s3://dev/in/x", content.into())
             .await
             .unwrap();
-        let file = fs::File::options()
+        let file = File::options()
             .write(true)
             .open(grid.object("in/x"))
             .unwrap();
@@ -173,7 +173,7 @@ async fn a_flipped_byte_is_found_and_never_cached() {
         let changed =
             std::time::UNIX_EPOCH + Duration::new(after.ctime() as u64, after.ctime_nsec() as u32);
         for record in fs::read_dir(grid.object("../.millgrid-s3/records/dev")).unwrap() {
-            fs::File::open(record.unwrap().path())
+            File::open(record.unwrap().path())
                 .unwrap()
                 .set_modified(changed)
                 .unwrap();
