@@ -15,6 +15,7 @@ use self::{
     declared::Declared,
     drains::Oversized,
     fleet::{FleetDone, FleetTask},
+    gpu_faults::GpuFaults,
     launches::Launches,
     orders::Orders,
     status::PoolEvaluation,
@@ -28,6 +29,7 @@ mod demand;
 mod drains;
 mod explain;
 pub(crate) mod fleet;
+mod gpu_faults;
 mod launches;
 mod orders;
 mod prices;
@@ -59,6 +61,7 @@ pub(crate) struct Pools {
     needs: Needs,
     launches: Launches,
     oversized: Oversized,
+    gpu_faults: GpuFaults,
     looked_ms: u64,
     /// At the last look: the number of the next machine, and whether no task was queued or running.
     seen: (u64, bool),
@@ -118,6 +121,7 @@ impl Pools {
         self.launches.review(context, &mut self.needs, &looks);
         for look in &looks {
             self.orders.carry_out(context, &mut self.needs, look, heard);
+            self.gpu_faults.drain(context, &mut self.needs, look);
             self.needs.shrink(context, look, since_ms == self.looked_ms);
             self.needs.note_progress(context, look);
         }

@@ -25,6 +25,7 @@
 //! - **10**: results that name their attempt, one admission for all runnable work, outboxes that keep every end, reservations
 //!   under shared limits, an allowance for children beyond a budget, and commands' own exit codes.
 //! - **11**: evictions that make room under a shared limit, and superseded results that stay readable for `job:` inputs.
+//!   Faults of workers' GPUs, and each attempt's use of its GPUs.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
@@ -161,6 +162,10 @@ pub enum Feature {
     SharedLimitPreemption,
     /// A `job:` input may get a superseded result, and that result records how its task's rerun has ended.
     ReadableSuperseded,
+    /// A worker with a faulty GPU gets no tasks with GPUs, and its pool learns nothing from it.
+    GpuFaults,
+    /// An attempt keeps its use of its GPUs.
+    GpuUsage,
 }
 
 impl Feature {
@@ -218,7 +223,11 @@ impl Feature {
             | Self::TaskInputs
             | Self::Parking
             | Self::OwnExitCodes => 10,
-            Self::Exits | Self::SharedLimitPreemption | Self::ReadableSuperseded => 11,
+            Self::Exits
+            | Self::SharedLimitPreemption
+            | Self::ReadableSuperseded
+            | Self::GpuFaults
+            | Self::GpuUsage => 11,
         }
     }
 }
@@ -294,6 +303,9 @@ impl Transition<'_> {
         }
         if raise.version == Feature::TaskInputs.since() {
             self.state.expect_upgraded_workers(proto::inputs::LABEL);
+        }
+        if raise.version == Feature::GpuFaults.since() {
+            self.state.expect_declared_gpus();
         }
         if raise.version == Feature::Budgets.since() {
             self.meter();

@@ -96,6 +96,8 @@ pub struct SessionView {
     pub has_task_inputs: bool,
     /// The worker's full disk, as it was noted last.
     pub full_disk: Option<Arc<str>>,
+    /// The fault of the worker's GPUs, as it was noted last.
+    pub gpu_fault: Option<Arc<str>>,
     /// Host name of another machine that asks for its name, as it was noted last.
     pub rival: Option<Arc<str>>,
     /// Highest sequence of its reports that was applied.

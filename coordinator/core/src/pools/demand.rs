@@ -639,6 +639,14 @@ impl Needs {
             .insert(group.to_owned(), (now_ms + *rest_ms, why.to_owned()));
     }
 
+    /// Keeps a group from starting machines until this local time.
+    pub(super) fn rest_until(&mut self, pool: &str, group: &str, until_ms: u64, why: &str) {
+        let known = self.by_name.entry(pool.to_owned()).or_default();
+        known
+            .rests
+            .insert(group.to_owned(), (until_ms, why.to_owned()));
+    }
+
     /// Resets the length of a group's back-off after a successful start.
     pub(super) fn started(&mut self, pool: &str, group: &str) {
         if let Some(known) = self.by_name.get_mut(pool) {

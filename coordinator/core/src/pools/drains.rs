@@ -64,7 +64,7 @@ impl Oversized {
     }
 }
 
-fn drain(
+pub(super) fn drain(
     context: &mut Context,
     needs: &mut Needs,
     look: &PoolEvaluation,

@@ -105,6 +105,9 @@ fn fit_to_old_rules(state: &State, item: &mut v1::ReportItem) {
         if !state.has(Feature::TighterStops) {
             ended.agent_restarted = false;
         }
+        if !state.has(Feature::GpuUsage) {
+            ended.gpu_usage = None;
+        }
         if !state.has(Feature::LogProofs) {
             ended.log_proof.clear();
         }

@@ -133,7 +133,11 @@ impl Liveness {
         }
 
         let features = [has_archives, has_results, has_task_inputs];
-        if let Some(note) = self.notes.news(view, features, context.now_ms()) {
+        let notes_gpu_faults = state.has(Feature::GpuFaults);
+        if let Some(note) = self
+            .notes
+            .news(view, features, notes_gpu_faults, context.now_ms())
+        {
             context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
         }
     }
@@ -512,6 +516,7 @@ impl Sessions {
             return;
         };
 
+        liveness.notes.set_gpu_fault(renew.gpu_fault);
         liveness.notes.says_of_its_disks(renew.full_disk);
         // A worker with a full disk gets no more grants, even under a rules version without such notes.
         if liveness.notes.full_disk() {
@@ -540,6 +545,11 @@ impl Sessions {
         };
 
         let state = context.state();
+        let gpu_fault = if state.has(Feature::GpuFaults) {
+            notes::bounded(open.gpu_fault)
+        } else {
+            String::new()
+        };
         let command = OpenSession {
             worker: worker.name.clone(),
             pool: open.pool,
@@ -548,6 +558,7 @@ impl Sessions {
             version: open.version,
             machine: hide_machine_from_old_rules(state, open.machine),
             certified: certified::record(state, worker.grant.as_deref()),
+            gpu_fault,
         };
 
         // Another machine may have a session under the same name.

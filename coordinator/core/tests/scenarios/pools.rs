@@ -192,6 +192,50 @@ fn one_that_cannot_be_started_is_replaced_later_and_the_job_says_why_it_waits() 
 }
 
 #[test]
+fn machines_with_a_faulty_gpu_teach_nothing_and_are_replaced_with_a_back_off() {
+    let machine = Capacity { gpus: 1, ..MACHINE };
+    let mut harness = office_with(PoolSettings {
+        machine: Some(machine),
+        ..PoolSettings::default()
+    });
+    let resources = Some(proto::v1::Resources {
+        cpu_milli: 1_000,
+        gpus: 1,
+        ..Default::default()
+    });
+    harness.submit(
+        2,
+        JobSpec {
+            resources,
+            ..sample::job()
+        },
+    );
+
+    for (call, name) in [(11, "cpu-1"), (12, "cpu-2")] {
+        assert_eq!(pass(&mut harness, 1_000).0, [name]);
+        done(&mut harness, name, true, None);
+
+        let open = OpenSession {
+            pool: "cpu".to_owned(),
+            gpu_fault: "no driver".to_owned(),
+            ..sample::opening()
+        };
+        harness.connect(call, sample::caller(name, Role::Worker), open);
+    }
+
+    let replaced = (vec![], strings(&["cpu-1", "cpu-2"]));
+    assert_eq!(pass(&mut harness, 10_000), replaced);
+    assert!(reasons(&mut harness, 3).contains(&WaitReason::NoCapacity));
+    let terms = harness.core.state().pool_terms("cpu").unwrap();
+    assert_eq!(terms.groups[0].machine, Some(machine));
+
+    done(&mut harness, "cpu-1", false, None);
+    done(&mut harness, "cpu-2", false, None);
+    assert_eq!(pass(&mut harness, 100_000).0, strings(&[]));
+    assert_eq!(pass(&mut harness, 15_000).0, ["cpu-3"]);
+}
+
+#[test]
 fn the_next_leader_asks_for_the_same_machines() {
     let mut harness = harness();
     submit(&mut harness, 9);

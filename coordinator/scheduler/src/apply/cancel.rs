@@ -365,6 +365,7 @@ pub(super) fn given_back(attempt: u32, wall_ms: i64) -> EndedAttempt {
         run_ms: 0,
         cpu_ms: 0,
         max_memory_kib: 0,
+        gpu_usage: None,
         stdout_bytes: 0,
         stderr_bytes: 0,
         log_bundle: 0,

@@ -231,3 +231,26 @@ fn expect_workers(pool: &mut Pool, old: Option<&PoolDeclaration>, new: &PoolDecl
         }
     }
 }
+
+impl State {
+    /// Has the groups that learned from a worker whose GPUs didn't come up expect their declared machines again. They would
+    /// never start another machine for a job with GPUs, and so never learn better.
+    pub(crate) fn expect_declared_gpus(&mut self) {
+        let names: Vec<Arc<str>> = self.pools.keys().cloned().collect();
+
+        for name in names {
+            let before = self.pools[&name].clone();
+            let Some(declaration) = &before.declaration else {
+                continue;
+            };
+
+            for group in &mut self.pools[&name].groups {
+                let lacks_gpus = group.machine.is_some_and(|machine| machine.gpus == 0);
+                if lacks_gpus && before.declares_gpus(&group.name) {
+                    group.machine = declaration.machine.as_ref().map(Shape::from);
+                    group.labels = Arc::new(declaration.labels.clone());
+                }
+            }
+        }
+    }
+}

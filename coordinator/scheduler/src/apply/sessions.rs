@@ -35,6 +35,9 @@ impl State {
                 return Err(Rejection::invalid("certified", message));
             }
         }
+        if !open.gpu_fault.is_empty() {
+            self.admit_since(Feature::GpuFaults.since())?;
+        }
 
         admit_names(open)?;
         admit_labels(&open.labels)?;
@@ -82,6 +85,9 @@ impl State {
         }
         if note.task_inputs.is_some() {
             self.admit_since(Feature::TaskInputs.since())?;
+        }
+        if note.gpu_fault.is_some() {
+            self.admit_since(Feature::GpuFaults.since())?;
         }
         if let Some(machine) = &note.machine {
             admit_texts(machine)?;
@@ -258,7 +264,10 @@ impl Transition<'_> {
             self.end_session(old, SessionEnd::Replaced(id));
         }
 
-        let declared = WorkerDescriptor::of(open, self.state.wall_ms);
+        let declared = WorkerDescriptor {
+            gpu_fault: noted_problem(&open.gpu_fault),
+            ..WorkerDescriptor::of(open, self.state.wall_ms)
+        };
         let descriptor = self.state.with_pool_labels(declared);
         let worker = descriptor.worker.clone();
 
@@ -358,8 +367,8 @@ impl Transition<'_> {
         Outcome::Nothing
     }
 
-    /// Records or clears a worker's problems: a full disk, or another machine that claims its name. Also updates what an
-    /// upgrade of its agent changes: its machine, if that wasn't known, and the labels of its features.
+    /// Records or clears a worker's problems: a full disk, a faulty GPU, or another machine that claims its name. Also
+    /// updates what an upgrade of its agent changes: its machine, if that wasn't known, and the labels of its features.
     pub fn note_worker(&mut self, note: &NoteWorker) -> Outcome {
         let session = self.state.live_session_mut(note.session);
 
@@ -377,6 +386,9 @@ impl Transition<'_> {
         if let Some(is_supported) = note.task_inputs {
             set_feature_label(session, proto::inputs::LABEL, is_supported);
         }
+        if let Some(fault) = &note.gpu_fault {
+            Arc::make_mut(&mut session.descriptor).gpu_fault = noted_problem(fault);
+        }
 
         let full_disk = noted_problem(&note.full_disk);
         let rival = noted_problem(&note.rival);
@@ -386,7 +398,7 @@ impl Transition<'_> {
 
         let sets_labels =
             note.archives.is_some() || note.results.is_some() || note.task_inputs.is_some();
-        if changes_problems || sets_labels {
+        if changes_problems || sets_labels || note.gpu_fault.is_some() {
             self.announce_session_change(note.session);
         }
         Outcome::Nothing

@@ -91,7 +91,8 @@ impl State {
             .map(|worker| &*worker.0)
             .filter(|worker| !self.indexes.workers.contains_key(&worker.worker));
         let present = self.sessions.values().map(|session| &*session.descriptor);
-        let workers: Vec<&WorkerDescriptor> = present.chain(absent).collect();
+        let repaired = Vec::from_iter(present.chain(absent).map(WorkerDescriptor::repaired));
+        let workers: Vec<&WorkerDescriptor> = repaired.iter().map(|worker| &**worker).collect();
 
         let may_be_launched = ceilings
             .iter()
@@ -260,6 +261,7 @@ fn describe_unmet(unmet: &UnmetRequirement<'_>, requirements: &Requirements) -> 
             format!("`{}`", constraint.describe().trim_end_matches("|mount:*"))
         }
         UnmetRequirement::Queue => format!("access to queue `{}`", requirements.queue),
+        UnmetRequirement::GpuFault => "working GPUs".to_owned(),
         UnmetRequirement::OldWorker => "a release that knows the job's options".to_owned(),
     }
 }

@@ -24,6 +24,8 @@ enum Obstacle {
     Quarantined,
     /// A disk is full; the text names it and its free space.
     DiskFull(String),
+    /// The task needs a GPU, and the worker reports this fault.
+    GpuFault(String),
     Silent,
     /// The worker doesn't meet this constraint.
     Constraint(String),
@@ -73,6 +75,10 @@ impl State {
             }
             Some(UnmetRequirement::Queue) => return Obstacle::OtherQueue,
             Some(UnmetRequirement::OldWorker) => return Obstacle::OldWorker,
+            Some(UnmetRequirement::GpuFault) => {
+                let fault = session.descriptor.gpu_fault.as_deref().unwrap_or_default();
+                return Obstacle::GpuFault(fault.to_owned());
+            }
             None => {}
         }
         let free = session.free();
@@ -98,7 +104,12 @@ impl State {
         let mut unmet = groups.map(|(name, pool, group)| {
             match requirements.unmet(&pool.next_worker(name, group)) {
                 Some(UnmetRequirement::Constraint(constraint)) => Some(constraint.describe()),
-                Some(UnmetRequirement::Queue | UnmetRequirement::OldWorker) | None => None,
+                Some(
+                    UnmetRequirement::Queue
+                    | UnmetRequirement::OldWorker
+                    | UnmetRequirement::GpuFault,
+                )
+                | None => None,
             }
         });
         let first = unmet.next()??;
@@ -149,6 +160,7 @@ impl State {
         let mut too_old = 0;
         let mut upgrading = 0;
         let mut full: (u32, String) = Default::default();
+        let mut faulty: (u32, String) = Default::default();
         for (number, session) in &self.sessions {
             match self.obstacle(
                 id,
@@ -161,6 +173,7 @@ impl State {
                 Obstacle::Cordoned => cordoned += 1,
                 Obstacle::Quarantined => quarantined += 1,
                 Obstacle::DiskFull(disk) => full = (full.0 + 1, disk),
+                Obstacle::GpuFault(fault) => faulty = (faulty.0 + 1, fault),
                 Obstacle::Silent => silent += 1,
                 Obstacle::Constraint(text) => *constraints.entry(text).or_default() += 1,
                 Obstacle::OtherQueue => of_others += 1,
@@ -290,6 +303,11 @@ impl State {
             let detail = format!("{}: a disk is full there, e.g. {}", of(full.0), full.1);
             let advice = "they take tasks again automatically once space is freed";
             reasons.push(reason(WaitReason::ResourcesScratch, full.0, detail, advice));
+        }
+        if faulty.0 > 0 {
+            let detail = format!("{}: a GPU has a fault, e.g. {}", of(faulty.0), faulty.1);
+            let advice = "a pool replaces such machines; check others with `nvidia-smi`";
+            reasons.push(reason(WaitReason::ResourcesGpu, faulty.0, detail, advice));
         }
         if silent > 0 {
             let detail = format!(

@@ -3,7 +3,10 @@
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{decode_varint, encode_varint};
-use proto::{image::Digest, v1::Cause};
+use proto::{
+    image::Digest,
+    v1::{Cause, GpuUsage},
+};
 
 use super::tasks::TaskPhase;
 use crate::limits;
@@ -26,6 +29,8 @@ pub(crate) struct EndedAttempt {
     pub run_ms: u64,
     pub cpu_ms: u64,
     pub max_memory_kib: u64,
+    /// Present from [`crate::Feature::GpuUsage`] on, for attempts whose GPUs were measured.
+    pub gpu_usage: Option<GpuUsage>,
     pub stdout_bytes: u64,
     pub stderr_bytes: u64,
     pub log_bundle: u32,
@@ -48,11 +53,14 @@ impl EndedAttempt {
 /// The value that a stored log is verified against (lib/log-format/src/proof.rs).
 pub(crate) type LogProof = [u8; limits::LOG_PROOF_BYTES];
 
-/// Flags in an entry's place byte: the entry has a start time, a log proof, an image digest, a revision.
+/// Flags in an entry's place byte: the entry has a start time, a log proof, an image digest, a revision, a use of GPUs.
 const STARTED: u8 = 8;
 const PROVEN: u8 = 16;
 const IN_IMAGE: u8 = 32;
 const REVISED: u8 = 64;
+const ON_GPUS: u8 = 128;
+/// The numbers that a use of GPUs takes.
+const GPU_NUMBERS: u32 = 3;
 
 /// The facts of one chunk of tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -176,7 +184,8 @@ impl AttemptRecords {
         let proven = if fact.log_proof.is_some() { PROVEN } else { 0 };
         let in_image = if fact.image.is_some() { IN_IMAGE } else { 0 };
         let revised = if fact.revision > 0 { REVISED } else { 0 };
-        out.put_u8(fact.place as u8 | started | proven | in_image | revised);
+        let on_gpus = if fact.gpu_usage.is_some() { ON_GPUS } else { 0 };
+        out.put_u8(fact.place as u8 | started | proven | in_image | revised | on_gpus);
         out.put_u8(fact.cause as u8);
         encode_varint(fact.session, out);
         encode_varint(zigzag(i64::from(fact.exit_code)), out);
@@ -198,6 +207,9 @@ impl AttemptRecords {
         encode_varint(u64::from(fact.log_bundle), out);
         if fact.revision > 0 {
             encode_varint(u64::from(fact.revision), out);
+        }
+        if let Some(usage) = &fact.gpu_usage {
+            write_gpu_usage(usage, out);
         }
         if let Some(proof) = &fact.log_proof {
             out.put_slice(proof);
@@ -246,6 +258,7 @@ impl AttemptRecords {
         } else {
             0
         };
+        let gpu_usage = (flags & ON_GPUS != 0).then(|| read_gpu_usage(&mut rest));
         let log_proof = (flags & PROVEN != 0).then(|| {
             let mut proof = LogProof::default();
             rest.copy_to_slice(&mut proof);
@@ -266,6 +279,7 @@ impl AttemptRecords {
             run_ms,
             cpu_ms,
             max_memory_kib,
+            gpu_usage,
             stdout_bytes,
             stderr_bytes,
             log_bundle,
@@ -305,7 +319,8 @@ impl AttemptRecords {
         if rest.len() < 2 || rest[0] & 7 > 5 {
             return None;
         }
-        let numbers = 11 + (rest[0] & (STARTED | REVISED)).count_ones();
+        let of_gpus = (rest[0] & ON_GPUS).count_ones() * GPU_NUMBERS;
+        let numbers = 11 + (rest[0] & (STARTED | REVISED)).count_ones() + of_gpus;
         let proof = if rest[0] & PROVEN != 0 {
             size_of::<LogProof>()
         } else {
@@ -326,6 +341,24 @@ impl AttemptRecords {
             return None;
         }
         Some(if back == 0 { 0 } else { at - back as u32 })
+    }
+}
+
+/// A figure is stored plus one, and 0 if it wasn't measured.
+fn write_gpu_usage(usage: &GpuUsage, out: &mut Vec<u8>) {
+    for figure in [usage.utilization_percent, usage.max_memory_mib] {
+        encode_varint(figure.map_or(0, |figure| u64::from(figure) + 1), out);
+    }
+    encode_varint(u64::from(usage.measured_seconds), out);
+}
+
+fn read_gpu_usage(rest: &mut &[u8]) -> GpuUsage {
+    let figure = |stored: u64| stored.checked_sub(1).map(|figure| figure as u32);
+
+    GpuUsage {
+        utilization_percent: figure(varint(rest)),
+        max_memory_mib: figure(varint(rest)),
+        measured_seconds: varint(rest) as u32,
     }
 }
 
@@ -366,6 +399,11 @@ mod tests {
             run_ms: 8_900,
             cpu_ms: 17_000,
             max_memory_kib: 1 << 40,
+            gpu_usage: (attempt % 7 == 6).then_some(GpuUsage {
+                utilization_percent: Some(0),
+                max_memory_mib: attempt.is_multiple_of(2).then_some(u32::MAX),
+                measured_seconds: attempt,
+            }),
             stdout_bytes: 0,
             stderr_bytes: u64::MAX,
             log_bundle: 7,
@@ -403,7 +441,7 @@ mod tests {
         );
         assert_eq!(facts.newest_attempt(1), 1_000);
         assert!(
-            facts.entries.len() < 100 * 2 * limits::ATTEMPTS as usize,
+            facts.entries.len() < 102 * 2 * limits::ATTEMPTS as usize,
             "{} bytes",
             facts.entries.len()
         );

@@ -323,7 +323,36 @@ impl Pool {
             .map(|(name, _)| name.clone())
     }
 
-    /// Updates a group's expected capacity and labels, and the pool's boot time, from a machine's first join.
+    /// What is wrong with the GPUs of a worker of this group. One of an older release reports no fault, and just offers none.
+    pub fn gpu_fault(
+        &self,
+        group: &str,
+        descriptor: &WorkerDescriptor,
+        rules: u32,
+    ) -> Option<Arc<str>> {
+        if rules < Feature::GpuFaults.since() {
+            return None;
+        }
+
+        if descriptor.capacity.gpus == 0
+            && descriptor.gpu_fault.is_none()
+            && self.declares_gpus(group)
+        {
+            return Some("it found no GPU, but its pool is declared with some".into());
+        }
+        descriptor.gpu_fault.clone()
+    }
+
+    /// Whether the pool's declaration names this group, and gives its machines GPUs.
+    pub fn declares_gpus(&self, group: &str) -> bool {
+        self.declaration.as_deref().is_some_and(|declaration| {
+            let has_gpus = declaration.machine.is_some_and(|machine| machine.gpus > 0);
+            has_gpus && declaration.groups.iter().any(|name| name == group)
+        })
+    }
+
+    /// Updates a group's expected capacity and labels, and the pool's boot time, from a machine's first join. A worker with
+    /// a faulty GPU says nothing about the group's next one.
     pub fn learn(&mut self, name: &str, descriptor: &WorkerDescriptor, now_ms: u64, rules: u32) {
         let Some(machine) = self
             .machines
@@ -342,6 +371,9 @@ impl Pool {
             .labels
             .get(ZONE_LABEL)
             .filter(|_| machine.zone().is_empty() && rules >= Feature::Reservations.since());
+        if self.gpu_fault(&group, descriptor, rules).is_some() {
+            return;
+        }
         if let Some(group) = self.groups.iter_mut().find(|one| one.name == group) {
             group.machine = Some(descriptor.capacity);
             if let Some(zone) = zone {

@@ -36,6 +36,8 @@ pub(crate) enum UnmetRequirement<'a> {
     Queue,
     /// The worker's release lacks a feature of the job. Only the planner obeys this, since older members don't know it.
     OldWorker,
+    /// The job asks for a GPU, in any of its alternatives, and the worker's have a fault.
+    GpuFault,
 }
 
 /// A requirement or a preference on a worker's label.
@@ -86,9 +88,12 @@ impl Requirements {
             .any(|one| *one.label == *FIRST_BUILD_LABEL)
             && WorkerRelease::of(&descriptor.version, descriptor.machine.is_some())
                 == WorkerRelease::First;
+        let needs_faulty_gpu =
+            descriptor.gpu_fault.is_some() && self.shapes.iter().any(|shape| shape.gpus > 0);
         constraint
             .map(UnmetRequirement::Constraint)
             .or(of_another.then_some(UnmetRequirement::Queue))
+            .or(needs_faulty_gpu.then_some(UnmetRequirement::GpuFault))
             .or(is_too_old.then_some(UnmetRequirement::OldWorker))
     }
 

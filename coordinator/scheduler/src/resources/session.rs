@@ -4,7 +4,7 @@
 //! same name. While it lives it may hold leases and publications; with its end all its leases are lost. A crash
 //! of a coordinator changes nothing of it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use imbl::OrdSet;
@@ -102,6 +102,8 @@ pub(crate) struct WorkerDescriptor {
     pub certified: Bytes,
     /// Wall clock at its join.
     pub opened_ms: i64,
+    /// What the worker last reported to be wrong with its GPUs. They still count in its capacity.
+    pub gpu_fault: Option<Arc<str>>,
 }
 
 impl WorkerDescriptor {
@@ -117,7 +119,20 @@ impl WorkerDescriptor {
             // A slice would keep its whole entry in memory.
             certified: Bytes::copy_from_slice(&open.certified),
             opened_ms,
+            gpu_fault: None,
         }
+    }
+
+    /// This worker as it will be once its GPUs work.
+    pub fn repaired(&self) -> Cow<'_, Self> {
+        if self.gpu_fault.is_none() {
+            return Cow::Borrowed(self);
+        }
+
+        Cow::Owned(Self {
+            gpu_fault: None,
+            ..self.clone()
+        })
     }
 }
 

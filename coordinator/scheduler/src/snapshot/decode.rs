@@ -278,6 +278,7 @@ impl Reader {
                 machine: session.machine.clone(),
                 certified: Bytes::copy_from_slice(&session.certified),
                 opened_ms: session.opened_ms,
+                gpu_fault: session.gpu_fault.as_deref().map(Into::into),
             };
             let read = Session {
                 descriptor: Arc::new(descriptor),

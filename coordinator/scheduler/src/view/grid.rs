@@ -377,6 +377,7 @@ fn session_view(id: u64, session: &Session) -> SessionView {
             .contains_key(proto::results::LABEL),
         has_task_inputs: session.descriptor.labels.contains_key(proto::inputs::LABEL),
         full_disk: session.full_disk.clone(),
+        gpu_fault: session.descriptor.gpu_fault.clone(),
         rival: session.rival.clone(),
         applied_sequence: session.applied_sequence,
     }
@@ -452,7 +453,10 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
             (WorkerState::Draining, Some(reason))
         }
         (None, None, None, Some(reason)) => (WorkerState::DiskFull, Some(reason)),
-        (None, None, None, None) => (WorkerState::Ready, None),
+        (None, None, None, None) => match &descriptor.gpu_fault {
+            Some(fault) => (WorkerState::GpuFault, Some(fault)),
+            None => (WorkerState::Ready, None),
+        },
     };
     let rival = session.rival.as_ref().map(|host| {
         format!("the machine `{host}` waits for this name; give it a certificate of its own, or stop one of the two")

@@ -286,6 +286,7 @@ impl State {
                 task.seconds = attempt.seconds;
                 task.cpu_seconds = attempt.cpu_seconds;
                 task.max_memory_mib = attempt.max_memory_mib;
+                task.gpu_usage = attempt.gpu_usage;
                 task.image_digest = attempt.image_digest;
             }
             None => {
@@ -336,6 +337,7 @@ impl State {
             seconds: fact.run_ms as f64 / 1000.0,
             cpu_seconds: fact.cpu_ms as f64 / 1000.0,
             max_memory_mib: fact.max_memory_kib.div_ceil(1024),
+            gpu_usage: fact.gpu_usage,
             image_digest: fact
                 .image
                 .map(|digest| digest.to_string())

@@ -4,8 +4,8 @@
 use proto::{internal::NoteWorker, v1::Machine};
 use scheduler::SessionView;
 
-/// The most bytes of a worker's report on its disks; more is cut off.
-const DISK_BYTES: usize = 256;
+/// The most bytes of a worker's report on its disks or GPUs; more is cut off.
+const FAULT_BYTES: usize = 256;
 /// A machine that waits for a worker's name counts as gone after this long without asking.
 const NAME_WAITER_TIMEOUT_MS: u64 = 30_000;
 /// Least interval between two notes about one worker.
@@ -16,6 +16,8 @@ const NOTE_MS: u64 = 1_000;
 pub(super) struct Notes {
     /// The worker's full disk; empty if none is full.
     full_disk: String,
+    /// The fault of the worker's GPUs in its last renewal, where empty means none; `None` before the first.
+    gpu_fault: Option<String>,
     /// The host name of another machine that asks for the worker's name, and the local time of its last request.
     rival: Option<(String, u64)>,
     /// The worker's machine, as reported on the attached stream.
@@ -28,6 +30,7 @@ impl Notes {
     pub(super) fn noted(session: &SessionView, now_ms: u64) -> Self {
         Self {
             full_disk: session.full_disk.as_deref().unwrap_or_default().to_owned(),
+            gpu_fault: None,
             rival: session
                 .rival
                 .as_deref()
@@ -56,6 +59,7 @@ impl Notes {
         &mut self,
         session: &SessionView,
         [archives, results, task_inputs]: [Option<bool>; 3],
+        notes_gpu_faults: bool,
         now_ms: u64,
     ) -> Option<NoteWorker> {
         self.rival
@@ -68,8 +72,14 @@ impl Notes {
         let archives = archives.filter(|supported| *supported != session.has_archives);
         let results = results.filter(|supported| *supported != session.has_results);
         let task_inputs = task_inputs.filter(|supported| *supported != session.has_task_inputs);
+        let noted_fault = session.gpu_fault.as_deref().unwrap_or_default();
+        let gpu_fault = self
+            .gpu_fault
+            .clone()
+            .filter(|fault| notes_gpu_faults && fault != noted_fault);
         let known = noted == [self.full_disk.as_str(), rival]
             && machine.is_none()
+            && gpu_fault.is_none()
             && archives.or(results).or(task_inputs).is_none();
         if known || now_ms < self.noted_ms + NOTE_MS {
             return None;
@@ -85,17 +95,28 @@ impl Notes {
             archives,
             results,
             task_inputs,
+            gpu_fault,
         })
     }
 
     /// Records which disk of the worker is full; empty means none.
-    pub(super) fn says_of_its_disks(&mut self, mut full_disk: String) {
-        full_disk.truncate(full_disk.floor_char_boundary(DISK_BYTES));
-        self.full_disk = full_disk;
+    pub(super) fn says_of_its_disks(&mut self, full_disk: String) {
+        self.full_disk = bounded(full_disk);
+    }
+
+    /// Records what is wrong with the worker's GPUs; empty means nothing.
+    pub(super) fn set_gpu_fault(&mut self, fault: String) {
+        self.gpu_fault = Some(bounded(fault));
     }
 
     /// Another machine asks for the worker's name.
     pub(super) fn is_wanted_by(&mut self, host: &str, now_ms: u64) {
         self.rival = Some((host.to_owned(), now_ms));
     }
+}
+
+/// Cuts a worker's description of a fault to its bound.
+pub(super) fn bounded(mut fault: String) -> String {
+    fault.truncate(fault.floor_char_boundary(FAULT_BYTES));
+    fault
 }

@@ -39,6 +39,8 @@ pub struct MachineView {
     pub is_astray: bool,
     /// The worker is reserved for a job that has evicted others there.
     pub is_reserved: bool,
+    /// What is wrong with the GPUs of the machine's worker.
+    pub gpu_fault: Option<Arc<str>>,
 }
 
 /// A pool's settings.
@@ -181,11 +183,9 @@ impl State {
 
     /// The machines of a pool, by name.
     pub fn machines(&self, pool: &str) -> Vec<MachineView> {
-        let machines = self
-            .pools
-            .get(pool)
-            .into_iter()
-            .flat_map(|pool| &pool.machines);
+        let Some(pool) = self.pools.get(pool) else {
+            return Vec::new();
+        };
 
         let view = |(name, machine): (&Arc<str>, &Machine)| {
             let session = self.session_on(name, machine);
@@ -214,9 +214,12 @@ impl State {
                 is_astray: living
                     .is_some_and(|session| is_astray(&session.descriptor, machine.zone())),
                 is_reserved: living.is_some_and(|session| !session.claims.is_empty()),
+                gpu_fault: living.and_then(|session| {
+                    pool.gpu_fault(&machine.group, &session.descriptor, self.rules)
+                }),
             }
         };
-        machines.map(view).collect()
+        pool.machines.iter().map(view).collect()
     }
 
     /// The workers that are expected to join, each kind with its machines; without those that a multi-node job waits for.
