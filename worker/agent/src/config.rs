@@ -12,6 +12,7 @@ use millgrid_config::log::LogFormat;
 use millgrid_http::download::Downloader;
 use proto::v1::Capacity;
 
+use crate::machine::gpus::Inventory;
 pub use crate::{
     image::{EcrRule, Mirror, MountRule, Settings as ImageSettings},
     isolation::{
@@ -64,6 +65,8 @@ pub struct Config {
     pub parameters: Arc<Parameters>,
     /// The total resources available to tasks.
     pub capacity: Capacity,
+    /// The machine's cards, as they were last seen.
+    pub(crate) gpus: Inventory,
     /// The worker's labels, for display and for constraints.
     pub labels: BTreeMap<String, String>,
     /// URL of an S3 service other than AWS.

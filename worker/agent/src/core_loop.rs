@@ -10,6 +10,7 @@ mod copies;
 mod effects;
 mod events;
 mod failed_files;
+mod gpus;
 mod input;
 mod logs;
 mod mount_labels;
@@ -60,7 +61,7 @@ use crate::{
     isolation::users::Users,
     keeper::Keeper,
     logs::{cloudwatch::TaskLogs, spools::Spools, unstored::UnstoredLogs},
-    machine::{self, disks::Disks, headroom::Headroom},
+    machine::{self, disks::Disks, gpus::watch::Reading, headroom::Headroom},
     node::Programs,
     session::{
         blobs::Blobs, connection::Coordinators, session_record::SessionRecord, stream::Stream,
@@ -97,6 +98,8 @@ pub enum Event {
     FindRunning(Key, oneshot::Sender<RunningAttempt>),
     /// The home of this user has to give way on a nearly full disk.
     LargeHome(u32),
+    /// The driver was asked about the cards.
+    Gpus(Reading),
     /// The machine is taken back.
     SpotNotice {
         /// The machine's termination time: milliseconds since the Unix epoch.
@@ -178,6 +181,7 @@ struct Agent {
     /// The leftover logs, with their bundles, that are not yet matched against the keeper's list.
     left_logs: BTreeMap<Key, logs::BundledLog>,
     disks: Disks,
+    gpu_meters: gpus::GpuMeters,
     headroom: Headroom,
     /// `None` outside a container.
     oom_kills: Option<OomKills>,
@@ -261,6 +265,7 @@ impl Agent {
     fn on_disk_timer(&mut self) {
         self.check_disk_space();
         self.check_headroom();
+        self.pace_gpu_queries();
         self.sweep_homes();
         self.expire_unstored_logs();
         self.stop_abandoned_builds();

@@ -11,6 +11,7 @@ use crate::{
     config::{Config, check, container::InitSettings, keys::Keys},
     container::{environment, init},
     core_loop,
+    machine::gpus::Inventory,
     session::{
         certificate,
         joining::{self, JoinCredentials},
@@ -42,6 +43,9 @@ enum Command {
     /// Be the agent of a container. Started by its init.
     #[command(name = init::AGENT_COMMAND, hide = true)]
     Supervised,
+    /// Print the number of cards that a worker would offer here. Started by `millgrid dev`.
+    #[command(hide = true)]
+    CountGpus,
     /// Parse the layer of an image on standard input, without any rights. Started by the agent.
     #[command(hide = true)]
     Unpack {
@@ -69,6 +73,10 @@ pub fn main() -> ExitCode {
                 ExitCode::FAILURE
             }
         },
+        Some(Command::CountGpus) => {
+            println!("{}", Inventory::take(0).slots());
+            ExitCode::SUCCESS
+        }
         Some(Command::Unpack { user, size }) => {
             crate::image::unpack(user, size).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
         }

@@ -187,6 +187,14 @@ impl Attempts {
             .collect()
     }
 
+    /// The attempts that ask for a GPU and have not started.
+    pub(crate) fn unstarted_with_gpus(&self) -> impl Iterator<Item = Key> {
+        self.all
+            .iter()
+            .filter(|(_, attempt)| attempt.resources.gpus > 0 && attempt.stage.is_unstarted())
+            .map(|(key, _)| *key)
+    }
+
     /// The attempts whose process was ordered from the keeper and has not exited.
     pub(crate) fn with_process(&self) -> impl Iterator<Item = Key> {
         self.all
@@ -407,7 +415,7 @@ impl Core {
         if !attempt.waits() {
             return Ok(());
         }
-        if !self.slots.fits(&attempt.resources) {
+        if !self.slots.fits(&attempt.resources) || self.gpus.would_fail(&attempt.resources) {
             return Err(NoCapacity);
         }
 

@@ -57,25 +57,29 @@ impl Disks {
             return ended;
         }
 
-        let failure = match ended.cause() {
-            Cause::ExitCode if ended.exit_code != 0 => format!("exit code {}", ended.exit_code),
-            Cause::Signal => format!("signal {}", ended.signal),
-            Cause::StageIn if ended.retryable => ended.detail.clone(),
-            _ => return ended,
-        };
-        let detail = format!(
-            "its worker's disk was full ({}), it ended with {failure}",
-            self.full
-        );
+        blame_worker(
+            ended,
+            &format!("its worker's disk was full ({})", self.full),
+        )
+    }
+}
 
-        Ended {
-            cause: Cause::WorkerLost.into(),
-            exit_code: 0,
-            signal: 0,
-            detail: clip(detail),
-            retryable: true,
-            ..ended
-        }
+/// Turns a failure that a `fault` of the machine may explain into a lost attempt, which uses none of the job's retries.
+pub(crate) fn blame_worker(ended: Ended, fault: &str) -> Ended {
+    let failure = match ended.cause() {
+        Cause::ExitCode if ended.exit_code != 0 => format!("exit code {}", ended.exit_code),
+        Cause::Signal => format!("signal {}", ended.signal),
+        Cause::StageIn if ended.retryable => ended.detail.clone(),
+        _ => return ended,
+    };
+
+    Ended {
+        cause: Cause::WorkerLost.into(),
+        exit_code: 0,
+        signal: 0,
+        detail: clip(format!("{fault}, it ended with {failure}")),
+        retryable: true,
+        ..ended
     }
 }
 

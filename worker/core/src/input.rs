@@ -1,7 +1,7 @@
 //! The inputs of the core.
 
 use bytes::Bytes;
-use proto::v1::{Capacity, CoordinatorMessage, Machine, Manifest, NodeReady, Resources};
+use proto::v1::{Capacity, CoordinatorMessage, GpuUsage, Machine, Manifest, NodeReady, Resources};
 
 use crate::{Checkpointing, Key};
 
@@ -172,6 +172,11 @@ pub enum Input {
         /// The disk and its free space, for display; empty: none.
         which: String,
     },
+    /// A GPU is missing or broken, or none is any more. A repeat changes nothing.
+    GpuFault {
+        /// What is wrong, for display; empty: nothing.
+        fault: String,
+    },
     /// An `Effect::Prefetch` has ended.
     Prefetched {
         /// The attempt that the task's grant would begin.
@@ -241,6 +246,8 @@ pub struct Exit {
     pub cpu_ms: u64,
     /// The largest resident set.
     pub max_memory_kib: u64,
+    /// The use of the attempt's GPUs, if it was measured.
+    pub gpu_usage: Option<GpuUsage>,
     /// The SHA-256 of the image that the attempt ran in; empty without one.
     pub image_digest: Bytes,
     /// A human-readable explanation.

@@ -23,6 +23,7 @@ mod contact;
 mod details;
 mod disks;
 mod effect;
+mod gpus;
 mod input;
 pub mod keeper;
 mod key;
@@ -42,6 +43,7 @@ use std::collections::BTreeMap;
 use attempts::{Attempts, DyingProcess, Hints, Uploads};
 use cached::CachedInputs;
 use disks::Disks;
+use gpus::Gpus;
 use link::{Link, LinkState, NO_MIN_DELAY, NewStream, NextCoordinator};
 use proto::v1::{
     AttemptUsage, CoordinatorMessage, ReportItem, Staging, WorkerMessage, coordinator_message,
@@ -90,6 +92,7 @@ pub struct Core {
     /// The machine is about to be taken back.
     reclaim: Option<Reclaim>,
     disks: Disks,
+    gpus: Gpus,
     specs: Specs,
     ended: EndedAttempts,
     forget: Vec<Key>,
@@ -120,6 +123,7 @@ impl Core {
             publications: Publications::default(),
             reclaim: None,
             disks: Disks::default(),
+            gpus: Gpus::default(),
             specs: Specs::default(),
             ended: EndedAttempts::default(),
             forget: Vec::new(),
@@ -169,6 +173,7 @@ impl Core {
             Input::SpotNotice { ends_ms } => self.spot_notice(ends_ms),
             Input::FreeMemory { mib } => self.free_memory_mib = mib,
             Input::FullDisk { which } => self.disks_changed(which),
+            Input::GpuFault { fault } => self.gpu_fault_changed(fault),
             Input::TightDisk { is_tight } => self.disks.is_tight = is_tight,
             Input::Staging { staging } => self.staging = staging,
             Input::Usage { usage } => self.usage = usage,
@@ -185,6 +190,7 @@ impl Core {
         self.enforce_bounds();
         self.return_overdue();
         self.return_from_full_disk();
+        self.return_from_faulty_gpus();
         self.give_up_prefetches_if_tight();
         self.free_slots_of_uploads();
 
@@ -221,6 +227,7 @@ impl Core {
             self.attempts.timer_ms(),
             self.publications.timer_ms(),
             self.disks_timer_ms(),
+            self.gpus_timer_ms(),
         ])
     }
 

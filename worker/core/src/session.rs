@@ -188,6 +188,7 @@ impl Core {
             machine: Some(self.settings.machine.clone()),
             knows_folders: true,
             commit: self.settings.commit.clone(),
+            gpu_fault: self.gpus.fault().to_owned(),
         };
         self.send(stream, worker_message::Message::Open(open));
     }
@@ -334,6 +335,7 @@ impl Core {
             instructions_index: session.instructions_index,
             free_memory_mib: self.free_memory_mib,
             full_disk: self.disks.full().to_owned(),
+            gpu_fault: self.gpus.fault().to_owned(),
             staging: self.staging.clone(),
             cached_inputs: self.cached.list(),
             usage: self.usage.clone(),

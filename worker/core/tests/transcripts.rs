@@ -21,6 +21,7 @@
 //! | `publish-ended 100.0.1` | the outputs are published; or a failure that is `passing` or `final` |
 //! | `spot-notice ends=1100` | the machine is taken back at this time |
 //! | `full-disk /s has 1 MiB left` | a disk is full; without words, none is any more |
+//! | `gpu-fault card 1 is lost` | a GPU has a fault; without words, none has any more |
 //! | `tight-disk` | tasks take much of the disk; `over`: no longer |
 //! | `up` | the stream to a coordinator is open |
 //! | `down` | the stream broke; `stay`: another coordinator would do no better |
@@ -272,6 +273,9 @@ impl Player {
                     wait_ms: number("wait"),
                 }))
             }
+            "gpu-fault" => Input::GpuFault {
+                fault: words[1..].join(" "),
+            },
             "full-disk" => Input::FullDisk {
                 which: words[1..].join(" "),
             },
@@ -507,6 +511,9 @@ fn say_message(message: WorkerMessage) -> String {
         },
         worker_message::Message::Exec(answer) => format!("exec {}", answer.call),
         worker_message::Message::WantInput(want) => format!("want input from {}", want.offset),
+        worker_message::Message::Renew(renew) if !renew.gpu_fault.is_empty() => {
+            format!("renew {}, GPU fault: {}", renew.nonce, renew.gpu_fault)
+        }
         worker_message::Message::Renew(renew) => {
             let full = if renew.full_disk.is_empty() {
                 ""

@@ -39,7 +39,7 @@ pub use isolation::{
     cgroup::delegated_service,
     own_cgroup,
     sandbox::{
-        Support, TEMPORARY, TEMPORARY_MODE, count_gpus, mount_points, probe, probe_overlay, seal,
+        Support, TEMPORARY, TEMPORARY_MODE, gpu_nodes, mount_points, probe, probe_overlay, seal,
     },
 };
 pub use keeper::{error::KeeperError, run};

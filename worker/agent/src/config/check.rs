@@ -18,7 +18,11 @@ use crate::{
         log_group,
     },
     files,
-    machine::{self, gpus, pythons},
+    machine::{
+        self,
+        gpus::{self, Inventory},
+        pythons,
+    },
     session::{certificate::Certificate, joining},
 };
 
@@ -333,11 +337,17 @@ fn check(written: Keys) -> Result<Config, Problem> {
         cert: file(&written.cert),
         key: file(&written.key),
     };
-    // Before the GPUs are counted, since this creates their device nodes.
-    let gpu_model = if written.gpus == Some(0) {
-        None
+    let expected_gpus = written.expected_gpus.unwrap_or(0);
+    if expected_gpus > proto::limits::GPUS {
+        return Err(Problem::Value {
+            key: "expected_gpus",
+            problem: format!("{expected_gpus} is more than {}", proto::limits::GPUS),
+        });
+    }
+    let inventory = if written.gpus == Some(0) {
+        Inventory::default()
     } else {
-        gpus::initialize()
+        Inventory::open(&state_dir, expected_gpus)
     };
     Ok(Config {
         files,
@@ -361,12 +371,11 @@ fn check(written: Keys) -> Result<Config, Problem> {
         capacity: Capacity {
             cpu_milli: (cpus * 1000.0).round() as u64,
             memory_mib,
-            gpus: written
-                .gpus
-                .unwrap_or_else(|| worker_keeper::count_gpus("/dev".as_ref())),
+            gpus: written.gpus.unwrap_or_else(|| inventory.slots()),
             scratch_gib,
         },
-        labels: with_known(written.labels, gpu_model),
+        labels: with_known(written.labels, inventory.model()),
+        gpus: inventory,
         s3_endpoint: written.s3_endpoint,
         s3_region: written.s3_region,
         s3_requester_pays: bucket_names(written.s3_requester_pays.unwrap_or_default())?,
@@ -396,7 +405,7 @@ fn with_known(
         labels.entry("python".to_owned()).or_insert(versions);
     }
     if let Some(model) = gpu_model {
-        labels.entry(gpus::MODEL_LABEL.to_owned()).or_insert(model);
+        labels.entry(gpus::model::LABEL.to_owned()).or_insert(model);
     }
     labels
 }

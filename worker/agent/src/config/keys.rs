@@ -58,9 +58,12 @@ pub struct Keys {
     /// Memory for tasks, e.g. 8G; all of the machine's by default.
     #[arg(long)]
     pub memory: Option<String>,
-    /// GPUs for tasks; by default one for each device `/dev/nvidiaN` at the worker's start.
+    /// GPUs for tasks; by default one for each NVIDIA card. With more than that, tasks share cards.
     #[arg(long)]
     pub gpus: Option<u32>,
+    /// The number of NVIDIA cards that the machine should have; with fewer, the worker takes no tasks with GPUs.
+    #[arg(long)]
+    pub expected_gpus: Option<u32>,
     /// Directory for the tasks' scratch space; below the state directory by default.
     #[arg(long)]
     pub scratch: Option<PathBuf>,

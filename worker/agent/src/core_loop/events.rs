@@ -40,6 +40,7 @@ impl Agent {
                     users.retire(user);
                 }
             }
+            Event::Gpus(reading) => self.handle_gpu_reading(reading),
             Event::SpotNotice { gone_ms } => self.spot_notice(gone_ms),
         }
     }

@@ -146,6 +146,7 @@ impl Agent {
     ) -> Exit {
         self.stop_copies(key);
         (exit.stdout_bytes, exit.stderr_bytes) = self.spools.close(key);
+        exit.gpu_usage = self.gpu_meters.finish(key);
         if let Some(left) = left {
             // The recorded lengths may have been reported already, and are what is uploaded.
             exit.stdout_bytes = left.stdout;

@@ -12,11 +12,12 @@ use crate::{
         cleanup::{IMAGE, STDERR, STDOUT},
         fork_server::ForkServer,
         launch::Launch,
-        record::{AttemptMemo, Record},
+        record::Record,
     },
     files,
     isolation::{fixed_path, sandbox, task_user},
     keeper,
+    machine::gpus::assignment::Offer,
 };
 
 impl Agent {
@@ -29,7 +30,7 @@ impl Agent {
         after: Option<Key>,
     ) {
         let key = task.key;
-        let gpus = self.free_gpus(task.resources.gpus);
+        let gpus = self.choose_gpus(task.resources.gpus);
         let Some(record) = self.records.get_mut(&key) else {
             return;
         };
@@ -42,9 +43,9 @@ impl Agent {
             Some(of_image) => Some(*of_image),
             None => task_user::isolation(record.memo.user, self.sandbox.as_ref()),
         };
-        if let Some(isolation) = &mut isolation {
-            add_gpus_and_shm(task, gpus, isolation, &mut launch, &mut record.memo);
-        }
+        let offer = Offer::new(&self.config.gpus, self.config.capacity.gpus);
+        add_gpus_and_shm(task, &offer, &gpus, &mut isolation, &mut launch);
+        record.memo.gpus = gpus;
 
         if let Err(error) = self.set_up_node(task, &mut launch, isolation.as_mut()) {
             return self.fail_start(key, format!("the worker can't set up the node: {error}"));
@@ -87,21 +88,6 @@ impl Agent {
         self.tell_keeper(ToKeeper::Spawn(order));
     }
 
-    /// The first `count` GPUs that no process has. The core starts a task only when there are enough.
-    fn free_gpus(&self, count: u32) -> Vec<u32> {
-        (0..self.config.capacity.gpus)
-            .filter(|gpu| !self.is_gpu_in_use(*gpu))
-            .take(count as usize)
-            .collect()
-    }
-
-    fn is_gpu_in_use(&self, gpu: u32) -> bool {
-        self.core
-            .with_process()
-            .filter_map(|key| self.records.get(&key))
-            .any(|record| record.memo.gpus.contains(&gpu))
-    }
-
     /// Ends an attempt as if the keeper had failed to start it.
     fn fail_start(&mut self, key: Key, detail: String) {
         let exit = Exit {
@@ -123,30 +109,38 @@ impl Agent {
     }
 }
 
-/// Gives a sandboxed task its GPUs and the size of its `/dev/shm`, if it asks for either.
+/// Gives a task its GPUs, and a sandboxed one the size of its `/dev/shm`, if it asks for either.
 fn add_gpus_and_shm(
     task: &Task,
-    gpus: Vec<u32>,
-    isolation: &mut TaskIsolation,
+    offer: &Offer<'_>,
+    gpus: &[u32],
+    isolation: &mut Option<TaskIsolation>,
     launch: &mut Launch,
-    memo: &mut AttemptMemo,
 ) {
-    let shm_mib = task.job.spec.as_ref().map_or(0, |spec| spec.shm_mib);
-    if gpus.is_empty() && shm_mib == 0 {
-        return;
-    }
-    let Some(sandbox) = &mut isolation.sandbox else {
+    let Some(spec) = &task.job.spec else {
         return;
     };
-
-    sandbox.shm_mib = shm_mib;
-    sandbox.gpus.clone_from(&gpus);
-    memo.gpus = gpus;
-
-    // A fork server serves only tasks with the same isolation.
-    if let Some(server) = &mut launch.fork_server {
-        server.move_into(isolation);
+    let sandbox = isolation
+        .as_mut()
+        .and_then(|isolation| isolation.sandbox.as_mut());
+    let is_sandboxed = sandbox.is_some();
+    let has_own_shm = is_sandboxed && spec.shm_mib > 0;
+    if gpus.is_empty() && !has_own_shm {
+        return;
     }
+
+    if let Some(sandbox) = sandbox {
+        sandbox.shm_mib = spec.shm_mib;
+        sandbox.gpus = offer.node_positions(gpus);
+    }
+
+    // A fork server serves only tasks with the same isolation and cards: what it has loaded may have read the variables.
+    let variables = offer.variables(gpus, is_sandboxed, &spec.env);
+    if let Some(server) = &mut launch.fork_server {
+        server.adapt(|_| true, &variables);
+        server.move_into(&isolation.clone().unwrap_or_default());
+    }
+    launch.add(variables);
 }
 
 /// Shows a sandboxed node, or a sandboxed task with a checkpoint, its directory at the [fixed path](fixed_path).

@@ -114,6 +114,7 @@ pub(super) fn open(
         uploads: None,
         task_logs: TaskLogs::start(&config, &staging),
         disks: Disks::new(&[&config.state_dir, &config.scratch]),
+        gpu_meters: Default::default(),
         headroom: Headroom::default(),
         prefetches: BTreeMap::new(),
         prefetch_count: 0,
@@ -212,6 +213,7 @@ impl Agent {
         }
 
         self.check_disk_space();
+        self.watch_gpus().context("can't watch the GPUs")?;
         self.step(self.stage.noted_large_inputs());
 
         self.staging.spawn(self.stage.clone().sync_cache());

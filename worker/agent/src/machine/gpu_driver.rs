@@ -11,6 +11,7 @@ use std::{
     io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
 };
 
 use bytes::Bytes;
@@ -24,6 +25,8 @@ const LIBRARIES: &str = "lib64";
 const PROGRAMS: &str = "bin";
 /// The library that every driver has. It is a link to `libcuda.so.VERSION`.
 const CUDA: &str = "libcuda.so.1";
+/// The library of `nvidia-smi`. CUDA's `compat` directory has a newer [`CUDA`], but lacks this one.
+const NVML: &str = "libnvidia-ml.so.1";
 const PROGRAM_NAMES: [&str; 4] = [
     "nvidia-smi",
     "nvidia-debugdump",
@@ -34,12 +37,34 @@ const PROGRAM_NAMES: [&str; 4] = [
 /// The files of the machine's driver.
 #[derive(Debug)]
 pub struct GpuDriver {
-    mounts: Vec<Mount>,
+    state_dir: PathBuf,
+    mounts: Mutex<Vec<Mount>>,
 }
 
 impl GpuDriver {
     /// Looks for a driver, and creates the mount points for its files below `state_dir`.
     pub fn find(state_dir: &Path) -> io::Result<Option<Self>> {
+        let driver = Self::find_mounts(state_dir)?.map(|mounts| Self {
+            state_dir: state_dir.to_owned(),
+            mounts: Mutex::new(mounts),
+        });
+        Ok(driver)
+    }
+
+    /// The mounts of the driver that is installed now. An upgrade removes the files of the previous one.
+    fn current_mounts(&self) -> Vec<Mount> {
+        let mut mounts = self.mounts.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let is_stale = mounts
+            .iter()
+            .any(|mount| !Path::new(&mount.source).exists());
+        if is_stale && let Ok(Some(found)) = Self::find_mounts(&self.state_dir) {
+            *mounts = found;
+        }
+        mounts.clone()
+    }
+
+    fn find_mounts(state_dir: &Path) -> io::Result<Option<Vec<Mount>>> {
         let search_path =
             |name| env::split_paths(&env::var_os(name).unwrap_or_default()).collect::<Vec<_>>();
         let mut directories = search_path("LD_LIBRARY_PATH");
@@ -53,10 +78,7 @@ impl GpuDriver {
             ]
             .map(PathBuf::from),
         );
-        let Some(mut found) = directories
-            .iter()
-            .find_map(|directory| libraries(directory))
-        else {
+        let Some(mut found) = first_libraries(&directories) else {
             return Ok(None);
         };
         let path = search_path("PATH");
@@ -75,12 +97,12 @@ impl GpuDriver {
                 .iter()
                 .map(|(name, file)| mount(file, format!("{TARGET}/{name}"))),
         );
-        Ok(Some(Self { mounts }))
+        Ok(Some(mounts))
     }
 
     /// Adds the driver to a task's sandbox, and to the end of its search paths.
     pub fn apply(&self, launch: &mut Launch, sandbox: &mut Sandbox) {
-        sandbox.mounts.extend(self.mounts.iter().cloned());
+        sandbox.mounts.extend(self.current_mounts());
         let extended = |(name, directory): (&str, &str)| {
             let old = launch.variable(name).unwrap_or_default();
             // An empty entry would stand for the working directory.
@@ -94,6 +116,23 @@ impl GpuDriver {
         }
         launch.add(variables.into());
     }
+}
+
+/// The libraries of the first directory that has a driver's, completed from later ones until [`NVML`] is among them.
+fn first_libraries(directories: &[PathBuf]) -> Option<BTreeMap<String, PathBuf>> {
+    let mut drivers = directories
+        .iter()
+        .filter_map(|directory| libraries(directory));
+    let mut found = drivers.next()?;
+
+    while !found.contains_key(&format!("{LIBRARIES}/{NVML}"))
+        && let Some(later) = drivers.next()
+    {
+        for (name, file) in later {
+            found.entry(name).or_insert(file);
+        }
+    }
+    Some(found)
 }
 
 /// The driver's libraries in a directory, by each of their names below [`TARGET`]. `None` if it has no driver.
@@ -162,6 +201,24 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn a_compat_directory_does_not_hide_nvml() -> io::Result<()> {
+        let root = tempfile::tempdir()?;
+        let directories = ["compat", "lib"].map(|name| root.path().join(name));
+        for (directory, version) in directories.iter().zip(["580.1", "535.2"]) {
+            fs::create_dir(directory)?;
+            fs::write(directory.join(format!("libcuda.so.{version}")), "")?;
+            symlink(format!("libcuda.so.{version}"), directory.join(CUDA))?;
+        }
+        fs::write(directories[1].join("libnvidia-ml.so.535.2"), "")?;
+        symlink("libnvidia-ml.so.535.2", directories[1].join(NVML))?;
+
+        let found = first_libraries(&directories).unwrap_or_default();
+        assert!(found["lib64/libcuda.so.1"].ends_with("compat/libcuda.so.580.1"));
+        assert!(found["lib64/libnvidia-ml.so.1"].ends_with("lib/libnvidia-ml.so.535.2"));
+        Ok(())
+    }
 
     #[test]
     fn only_the_libraries_of_the_current_driver_are_found() -> io::Result<()> {

@@ -187,9 +187,12 @@ impl Core {
         let unproven = exit.unproven;
         let mut ended = end_of_process(exit, kill);
 
-        // A full disk can only be to blame if the process ended by itself.
+        // A full disk or a faulty GPU can only be to blame if the process ended by itself.
         if kill.is_none() {
             ended = self.disks.blamed(ended);
+            if let Some(attempt) = self.attempts.all.get(&key) {
+                ended = self.gpus.blamed(ended, &attempt.resources);
+            }
         }
 
         self.keep_files_and_report(key, ended, unproven);
@@ -407,6 +410,7 @@ fn end_of_process(exit: Exit, kill: Option<Cause>) -> Ended {
         run_ms: exit.run_ms,
         cpu_ms: exit.cpu_ms,
         max_memory_kib: exit.max_memory_kib,
+        gpu_usage: exit.gpu_usage,
         image_digest: exit.image_digest,
         stdout_bytes: exit.stdout_bytes,
         stderr_bytes: exit.stderr_bytes,

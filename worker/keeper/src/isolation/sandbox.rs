@@ -25,7 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub use devices::count_gpus;
+pub use devices::gpu_nodes;
 use firewall::Firewall;
 pub(crate) use instance::{Occupant, Sandbox, Tenant, bound_capabilities};
 pub use mounts::{TEMPORARY, TEMPORARY_MODE, mount_points};

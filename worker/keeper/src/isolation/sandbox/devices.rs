@@ -29,12 +29,15 @@ pub(super) fn shown<'a>(names: &'a [String], gpus: &[u32]) -> Vec<&'a str> {
     names.iter().map(String::as_str).filter(is_shown).collect()
 }
 
-/// The number of GPUs that have a node `nvidiaN` in this folder of devices.
-pub fn count_gpus(devices: &Path) -> u32 {
+/// The minor numbers of the GPUs that have a node `nvidiaN` in this folder of devices, in the order of their positions.
+pub fn gpu_nodes(devices: &Path) -> Vec<u32> {
     let entries = fs::read_dir(devices).into_iter().flatten().flatten();
-    entries
+    let mut minors: Vec<u32> = entries
         .filter_map(|entry| card(entry.file_name().to_str()?))
-        .count() as u32
+        .collect();
+
+    minors.sort_unstable();
+    minors
 }
 
 fn card(name: &str) -> Option<u32> {
@@ -51,7 +54,7 @@ mod tests {
         for name in ["null", "nvidiactl", "nvidia-uvm", "nvidia0", "nvidia3"] {
             fs::write(devices.path().join(name), "")?;
         }
-        assert_eq!(count_gpus(devices.path()), 2);
+        assert_eq!(gpu_nodes(devices.path()), [0, 3]);
         Ok(())
     }
 

@@ -1,0 +1,125 @@
+//! Gives tasks their GPUs, and passes on what the driver says about them.
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use proto::v1::GpuUsage;
+use worker_core::{Input, Key};
+use worker_keeper::boottime_ms;
+
+use super::{Agent, Event};
+use crate::machine::gpus::{
+    assignment::Offer,
+    meter::Meter,
+    watch::{self, Reading},
+};
+
+/// The measuring of the attempts that hold GPUs.
+#[derive(Debug, Default)]
+pub(super) struct GpuMeters {
+    by_attempt: HashMap<Key, Meter>,
+    /// Tells the watching thread that there are such attempts.
+    is_busy: Arc<AtomicBool>,
+}
+
+impl GpuMeters {
+    /// The usage of an attempt that has ended.
+    pub(super) fn finish(&mut self, key: Key) -> Option<GpuUsage> {
+        self.by_attempt.remove(&key)?.usage()
+    }
+}
+
+impl Agent {
+    /// Tells the core of a fault before it opens a session, and starts the thread that watches the cards.
+    pub(super) fn watch_gpus(&mut self) -> io::Result<()> {
+        let inventory = self.config.gpus.clone();
+        if !inventory.is_watched() {
+            return Ok(());
+        }
+        self.report_gpu_fault("");
+
+        let events = self.events.clone();
+        watch::start(
+            self.config.state_dir.clone(),
+            inventory,
+            Arc::clone(&self.gpu_meters.is_busy),
+            move |reading| events.send(Event::Gpus(reading)).is_ok(),
+        )
+    }
+
+    pub(super) fn handle_gpu_reading(&mut self, reading: Reading) {
+        let before = std::mem::replace(&mut self.config.gpus, reading.inventory);
+        self.report_gpu_fault(&before.fault);
+
+        let offer = Offer::new(&self.config.gpus, self.config.capacity.gpus);
+        let mut holders: HashMap<Key, Vec<&str>> = HashMap::new();
+        for (key, gpu) in self.held_gpus() {
+            let uuid = offer.card(gpu).map(|card| card.uuid.as_str());
+            holders.entry(key).or_default().extend(uuid);
+        }
+
+        let now_ms = boottime_ms();
+        let meters = &mut self.gpu_meters.by_attempt;
+        meters.retain(|key, _| holders.contains_key(key));
+        for (key, uuids) in &holders {
+            let mut unshared = uuids.clone();
+            unshared
+                .retain(|uuid| holders.values().filter(|held| held.contains(uuid)).count() == 1);
+
+            meters
+                .entry(*key)
+                .and_modify(|meter| meter.add(now_ms, &reading.rows, &unshared))
+                .or_insert_with(|| Meter::new(now_ms));
+        }
+    }
+
+    /// Passes the inventory's fault to the core, and logs it if it isn't the one from `before`.
+    fn report_gpu_fault(&mut self, before: &str) {
+        let fault = self.config.gpus.fault.clone();
+        if fault == before {
+            return;
+        }
+
+        if fault.is_empty() {
+            tracing::info!("the GPUs work again");
+        } else {
+            tracing::error!("taking no tasks with GPUs: {fault}");
+        }
+        self.step(Input::GpuFault { fault });
+    }
+
+    /// Has the cards queried more often while a task holds one.
+    pub(super) fn pace_gpu_queries(&self) {
+        if self.config.gpus.is_watched() {
+            let is_busy = !self.held_gpus().is_empty();
+            self.gpu_meters.is_busy.store(is_busy, Ordering::Relaxed);
+        }
+    }
+
+    /// The GPUs for a task that starts now.
+    pub(super) fn choose_gpus(&self, count: u32) -> Vec<u32> {
+        if count == 0 {
+            return Vec::new();
+        }
+
+        let held = self.held_gpus().into_iter().map(|(_, gpu)| gpu);
+        Offer::new(&self.config.gpus, self.config.capacity.gpus).choose(count, held)
+    }
+
+    /// Each GPU of each attempt that has a process.
+    fn held_gpus(&self) -> Vec<(Key, u32)> {
+        let mut held = Vec::new();
+        for key in self.core.with_process() {
+            if let Some(record) = self.records.get(&key) {
+                held.extend(record.memo.gpus.iter().map(|gpu| (key, *gpu)));
+            }
+        }
+        held
+    }
+}
