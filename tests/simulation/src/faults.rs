@@ -33,6 +33,7 @@ impl World {
             let next_us = self.random.skewed(2_000_000);
             return self.after(next_us, Event::Fault);
         }
+        self.maybe_break_gpu();
         let member = self.random.below(3) as usize;
         let worker = self.random.below(self.workers.len() as u64) as usize;
         let brief_us = 100_000 + self.random.skewed(8_000_000);

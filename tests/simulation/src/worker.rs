@@ -58,6 +58,8 @@ pub(crate) struct Worker {
     pub(crate) prefetches: BTreeSet<Key>,
     /// The grants that wait until a process ends: a planted bug.
     pub(crate) parked: Vec<Grant>,
+    /// What is wrong with the machine's GPUs; empty: nothing.
+    pub(crate) gpu_fault: &'static str,
 }
 
 /// A task's process.
@@ -103,6 +105,7 @@ impl Worker {
             scratch: Scratch::default(),
             prefetches: BTreeSet::new(),
             parked: Vec::new(),
+            gpu_fault: "",
         }
     }
 
@@ -180,6 +183,8 @@ impl Worker {
             jitter: self.incarnation * 31 + self.coordinator as u64,
         };
         let mut agent = Core::new(settings);
+        let fault = self.gpu_fault.to_owned();
+        agent.step(Input::GpuFault { fault }, self.now_ms(now_us), wall(now_us));
         let processes = self.keeper.processes().map(adopted).collect();
         let connected = Input::KeeperConnected {
             standing: self.keeper.standing(),

@@ -5,6 +5,7 @@ mod clients;
 mod disks;
 mod extras;
 mod fleet;
+mod gpus;
 mod history;
 mod members;
 mod parking;
@@ -174,6 +175,9 @@ pub(crate) enum Event {
     RightClock {
         member: usize,
     },
+    GpuRepaired {
+        worker: usize,
+    },
     Heal,
     Calm,
     CheckLeader,
@@ -215,6 +219,8 @@ pub struct World {
     has_features: bool,
     /// Whether this seed has priced pools, budgets and job definitions.
     has_spending: bool,
+    /// Whether workers have GPUs, which tasks ask for and faults break.
+    has_gpus: bool,
     /// Set while a scenario kills the leaders that fire slots.
     pub(crate) ambush: Option<LeaderKills>,
     /// Whether a scenario judges idle room itself, more strictly than L4 does.
@@ -279,6 +285,9 @@ impl World {
             ..Self::of(random, members, workers, workload, plant)
         };
         world.oracle.checks_spending = has_spending;
+        if gpus::are_in(seed, plant) {
+            world.install_gpus();
+        }
         world
     }
 
@@ -345,6 +354,7 @@ impl World {
             refusal: None,
             has_features: false,
             has_spending: false,
+            has_gpus: false,
             ambush: None,
             is_audited: false,
             ghosts: 0,
@@ -537,6 +547,7 @@ impl World {
             | Event::TurnOn { .. }
             | Event::QuickDisk { .. }
             | Event::RightClock { .. }
+            | Event::GpuRepaired { .. }
             | Event::Heal
             | Event::Calm
             | Event::CheckLeader
@@ -735,6 +746,7 @@ impl World {
             Event::TurnOn { worker } => self.turn_on(worker),
             Event::QuickDisk { member } => self.members[member].sync_us = 1_000,
             Event::RightClock { member } => self.members[member].clock_off_ms = 0,
+            Event::GpuRepaired { worker } => self.set_gpu_fault(worker, ""),
             Event::Heal => self.network.heal(),
             Event::Calm => {
                 self.network.loss_permille = 0;
