@@ -72,6 +72,10 @@ struct StartArgs {
     /// CPUs of each worker; by default the workers share this machine's CPUs
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     worker_cpus: Option<u32>,
+    /// GPUs of the first worker and of each worker of a pool, pretended if there are no cards; by default the first worker
+    /// has this machine's cards
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=4096))]
+    gpus: Option<u32>,
     /// First port: gRPC at this port, peers at +100, HTTP at +1000, S3 at +2000, health at +3000; all shift together when
     /// busy
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1024..=62000))]

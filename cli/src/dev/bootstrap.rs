@@ -163,7 +163,10 @@ impl Members {
                 .into_inner();
             let ready = answer.workers.into_iter().filter(|worker| {
                 // A worker with a full disk counts as joined; it reports the problem itself.
-                matches!(worker.state(), WorkerState::Ready | WorkerState::DiskFull)
+                matches!(
+                    worker.state(),
+                    WorkerState::Ready | WorkerState::DiskFull | WorkerState::GpuFault
+                )
             });
             Some(ready.collect())
         };

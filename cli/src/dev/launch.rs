@@ -45,6 +45,8 @@ pub fn start(state: &State, record: &Record, member: &Member) -> Result<ChildPro
                 .arg(beside("millgrid-worker")?)
                 .arg("--config")
                 .arg(state.config(name));
+            // The real cards belong to the first permanent worker, so a pool's are pretended.
+            command.env("CUDA_VISIBLE_DEVICES", "");
             command
         }
         Kind::Worker => with_config(beside("millgrid-worker")?, &state.config(name)),
@@ -186,6 +188,19 @@ pub fn beside(name: &str) -> Result<PathBuf, DevError> {
     } else {
         Err(DevError::NoBinary(path))
     }
+}
+
+/// The number of cards that a worker finds on this machine.
+pub fn count_gpus() -> Result<u32, DevError> {
+    let program = beside("millgrid-worker")?;
+    let output = Command::new(&program)
+        .arg("count-gpus")
+        .output()
+        .map_err(DevError::file("start", &program))?;
+
+    // A worker of an earlier release doesn't know the command.
+    let count = String::from_utf8_lossy(&output.stdout).trim().parse();
+    Ok(count.unwrap_or(0))
 }
 
 fn this_program() -> Result<PathBuf, DevError> {

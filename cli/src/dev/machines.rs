@@ -51,13 +51,13 @@ pub fn parse(text: &str) -> Result<Pool, String> {
     read().ok_or_else(|| "not a pool; write e.g. `cpu=0..4`, with 64 workers at most".to_owned())
 }
 
-/// Makes the pool, or gives the one of an earlier start these bounds.
-pub async fn make(state: &State, record: &Record, pool: &Pool) -> Result<(), DevError> {
+/// Makes the pool, or gives the one of an earlier start these bounds. Each machine pretends to have `gpus`.
+pub async fn make(state: &State, record: &Record, pool: &Pool, gpus: u32) -> Result<(), DevError> {
     let share = WorkerShare::of(state, record)?;
     let machine = Capacity {
         cpu_milli: u64::from(record.worker_cpus) * 1_000,
         memory_mib: share.memory_mib,
-        gpus: 0,
+        gpus,
         scratch_gib: share.free_disk_mib / 1_024,
     };
     let settings = PoolSettings {
@@ -145,6 +145,7 @@ fn start_one(state: &State, pool: &str, name: &str) -> Result<(), DevError> {
         worker["labels"]["zone"] = zone.into();
     }
     worker["cpus"] = number("CPUS").unwrap_or(record.worker_cpus.into()).into();
+    worker["gpus"] = (number("GPUS").unwrap_or(0.0) as u32).into();
     if let Some(memory_mib) = number("MEMORY_MIB").filter(|size| *size > 0.0) {
         worker["memory"] = format!("{memory_mib}M").into();
     }

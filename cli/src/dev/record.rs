@@ -16,6 +16,9 @@ pub struct Record {
     pub ports: Ports,
     pub workers: u32,
     pub worker_cpus: u32,
+    /// The GPUs of the first worker.
+    #[serde(default)]
+    pub gpus: u32,
     /// Whether tasks have users of their own.
     #[serde(default)]
     pub sandbox: bool,

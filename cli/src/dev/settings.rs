@@ -64,7 +64,7 @@ pub fn write(state: &State, record: &Record) -> Result<(), DevError> {
                 "name": POOL,
                 "cpu_milli": u64::from(record.worker_cpus) * 1000,
                 "memory_mib": share.memory_mib,
-                "gpus": 0,
+                "gpus": record.gpus,
                 "scratch_gib": share.disk_mib / 1024,
             }],
         });
@@ -74,6 +74,10 @@ pub fn write(state: &State, record: &Record) -> Result<(), DevError> {
         let mut worker = worker(state, record, &share, &name, number)?;
         // The zones are only labels here, so a multi-node job may span them.
         worker["labels"]["multi_node_zone"] = "dev".into();
+        if number == 0 {
+            // One worker has them all, so that a task can ask for several.
+            worker["gpus"] = record.gpus.into();
+        }
         write_one(state, &name, &worker)?;
     }
     for folder in [state.logs(), state.secrets(), state.s3().join("dev")] {

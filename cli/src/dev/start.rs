@@ -71,7 +71,7 @@ pub async fn run(args: StartArgs) -> Result<(), DevError> {
         }
     };
     for pool in &args.pool {
-        machines::make(&state, &record, pool).await?;
+        machines::make(&state, &record, pool, args.gpus.unwrap_or(0)).await?;
     }
     if state.is_default() {
         context::write(&state, &record);
@@ -122,12 +122,18 @@ fn prepare(state: &State, args: &StartArgs) -> Result<Record, DevError> {
         .workers
         .unwrap_or(if args.pool.is_empty() { 2 } else { 0 });
     let most_machines = args.pool.iter().map(|pool| pool.max).sum();
+    let gpus = match args.gpus {
+        _ if workers == 0 => 0,
+        Some(gpus) => gpus,
+        None => launch::count_gpus()?,
+    };
     let record = Record {
         ports,
         workers,
         worker_cpus: args
             .worker_cpus
             .unwrap_or_else(|| settings::default_worker_cpus(workers + most_machines)),
+        gpus,
         machines: Default::default(),
         most_machines,
         boot_ms: args.boot.as_millis() as u64,
@@ -347,9 +353,13 @@ fn banner(state: &State, record: &Record, leader: &str) -> String {
     } else {
         format!(" --state {path}")
     };
+    let gpus = match record.gpus {
+        0 => String::new(),
+        count => format!(", {}", counted(count.into(), "GPU")),
+    };
     let mut lines = vec![
         format!(
-            " millgrid dev {}   3 coordinators (leader: {leader})   {} x {}   state: {path} ({kept})",
+            " millgrid dev {}   3 coordinators (leader: {leader})   {} x {}{gpus}   state: {path} ({kept})",
             env!("CARGO_PKG_VERSION"),
             counted(record.workers.into(), "worker"),
             counted(record.worker_cpus.into(), "cpu"),

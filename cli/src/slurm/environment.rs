@@ -93,11 +93,13 @@ impl Default for Export {
     }
 }
 
-/// Whether a variable is left out of `ALL`: the shell's own, Slurm's, and Millgrid's identity and endpoints.
+/// Whether a variable is left out of `ALL`: the shell's own, Slurm's, Millgrid's identity and endpoints, and the numbers
+/// of the submitter's GPUs.
 fn stays(name: &OsStr) -> bool {
     let name = name.as_bytes();
     let theirs = |prefix: &&[u8]| name.starts_with(prefix);
     matches!(name, b"_" | b"SHLVL" | b"PWD" | b"OLDPWD")
+        || matches!(name, b"CUDA_VISIBLE_DEVICES" | b"CUDA_DEVICE_ORDER")
         || [b"SLURM".as_slice(), b"SBATCH_", b"MILLGRID_"]
             .iter()
             .any(theirs)
