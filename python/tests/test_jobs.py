@@ -180,6 +180,7 @@ def test_progress_shows_every_task(client: millgrid.Client, capsys: pytest.Captu
         ({"time": 5}, "time"),
         ({"time": "5"}, "time"),
         ({"gpus": -1}, "gpus"),
+        ({"gpus": 0.5}, "gpus"),
         ({"retries": -1}, "retries"),
         ({"retries": 1, "at_most_once": True}, "retries"),
         ({"array": ""}, "array"),

@@ -341,8 +341,8 @@ job_options! {
         #[serde(with = "One::<Mebibytes>")]
         mem: Option<u64>,
         /// GPUs per task
-        #[arg(long, env = "MILLGRID_SUBMIT_GPUS", hide_env = true, value_name = "N", allow_hyphen_values = true, help_heading = "Resources")]
-        #[serde(with = "One::<Whole<0, NO_MAXIMUM>>")]
+        #[arg(long, env = "MILLGRID_SUBMIT_GPUS", hide_env = true, value_parser = resources::gpus, value_name = "N", allow_hyphen_values = true, help_heading = "Resources")]
+        #[serde(with = "One::<Gpus>")]
         gpus: Option<u32>,
         /// Scratch disk space per task, e.g. 50G
         #[arg(long, env = "MILLGRID_SUBMIT_SCRATCH", hide_env = true, value_parser = resources::gib, value_name = "SIZE", allow_hyphen_values = true, help_heading = "Resources")]

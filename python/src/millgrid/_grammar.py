@@ -44,6 +44,13 @@ def refuse(field: str, problem: str, hint: str = "") -> InvalidArgument:
     return InvalidArgument(f"{field}: {problem}", hint=hint, field=field, reason="USAGE")
 
 
+def refuse_part_of_gpu(field: str, value: object) -> None:
+    """Raises the error for a fraction of a GPU, which names the way to share a card."""
+    if isinstance(value, float) and not value.is_integer():
+        hint = "to share a card, give its worker several slots, such as `gpus = 4` or `millgrid dev --gpus 4`, and ask for 1"
+        raise refuse(field, "a task can't ask for a part of a GPU", hint)
+
+
 def cpu_milli(field: str, value: float | int | str) -> int:
     """Cpus in thousandths: 0.001 and up; a finer fraction is rounded up."""
     number = _decimal(value)
@@ -206,6 +213,8 @@ def resources(field: str, asked: Mapping[str, object]) -> jobs.Resources:
         elif name == "gpus" and isinstance(value, int) and value >= 0:
             found.gpus = value
         else:
+            if name == "gpus":
+                refuse_part_of_gpu(field, value)
             raise refuse(field, f"`{name}={value}` is not one of cpus, mem, gpus, scratch", "e.g. {'cpus': 8, 'mem': '4G'}")
     return found
 

@@ -301,6 +301,8 @@ def _webhook(source: object) -> str:
 def _one_resource(name: str, value: object) -> jobs.Resources:
     if name == "cpus" and isinstance(value, (int, float, str)):
         return jobs.Resources(cpu_milli=grammar.cpu_milli("cpus", value))
+    if name == "gpus":
+        grammar.refuse_part_of_gpu("gpus", value)
     if name == "gpus" and isinstance(value, int) and value >= 0:
         return jobs.Resources(gpus=value)
     if name == "mem":

@@ -44,6 +44,15 @@ def moment(message: Message, name: str) -> datetime.datetime | None:
     )
 
 
+def _gpu_figures(run: jobs.Attempt | jobs.Task) -> tuple[int | None, int | None]:
+    """The utilization and the peak memory of the GPUs."""
+    usage = run.gpu_usage
+    return (
+        usage.utilization_percent if usage.HasField("utilization_percent") else None,
+        usage.max_memory_mib if usage.HasField("max_memory_mib") else None,
+    )
+
+
 def _exit_code(message: jobs.Job | jobs.Task | jobs.Attempt | jobs.FailureGroup) -> int | None:
     return message.exit_code if message.HasField("exit_code") else None
 
@@ -235,6 +244,10 @@ class Attempt(_Html):
     image_digest: str | None = None
     #: The number of the `Revision` that the attempt ran with.
     revision: int = 0
+    #: The mean utilization of the GPUs, 0 to 100; `None` if it wasn't measured.
+    gpu_utilization_percent: int | None = None
+    #: The peak memory on one GPU; `None` if it wasn't measured.
+    max_gpu_memory_mib: int | None = None
 
     @classmethod
     def of(cls, one: jobs.Attempt) -> Attempt:
@@ -242,7 +255,7 @@ class Attempt(_Html):
         return cls(
             one.number, word(jobs.TaskState, one.state), _exit_code(one), one.signal, word(jobs.Cause, one.cause),
             one.detail, one.worker, moment(one, "start_time"), moment(one, "end_time"), one.seconds, one.cpu_seconds,
-            one.max_memory_mib, one.image_digest or None, one.revision,
+            one.max_memory_mib, one.image_digest or None, one.revision, *_gpu_figures(one),
         )  # fmt: skip
 
 
@@ -275,6 +288,10 @@ class Task(_Html):
     superseded_revisions: tuple[int, ...] = ()
     #: The job whose outputs the task took instead of running.
     reused_job_id: int | None = None
+    #: The mean utilization of the GPUs, 0 to 100; `None` if it wasn't measured.
+    gpu_utilization_percent: int | None = None
+    #: The peak memory on one GPU; `None` if it wasn't measured.
+    max_gpu_memory_mib: int | None = None
 
     @classmethod
     def of(cls, task: jobs.Task) -> Task:
@@ -285,7 +302,7 @@ class Task(_Html):
             moment(task, "start_time"), moment(task, "end_time"), task.seconds, task.cpu_seconds, task.max_memory_mib,
             tuple(Attempt.of(one) for one in task.attempts), task.image_digest or None,
             json.loads(task.row) if task.row else None, task.revision, tuple(task.superseded_revisions),
-            task.reused_job_id or None,
+            task.reused_job_id or None, *_gpu_figures(task),
         )  # fmt: skip
 
 

@@ -66,11 +66,7 @@ pub fn alternative(text: &str) -> Result<Resources, Malformed> {
             "cpus" => found.cpu_milli = resources::cpu_milli(value)?,
             "mem" => found.memory_mib = resources::mib(value)?,
             "scratch" => found.scratch_gib = resources::gib(value)?,
-            "gpus" => {
-                let gpus = numbers::whole(value);
-                found.gpus = gpus
-                    .ok_or_else(|| Malformed::new(format!("`{value}` is not a number of GPUs")))?;
-            }
+            "gpus" => found.gpus = resources::gpus(value)?,
             _ => {
                 let message = format!(
                     "invalid resource `{word}`; write e.g. `cpus=8,mem=16G,gpus=1,scratch=10G`"

@@ -2,7 +2,7 @@
 
 use proto::sizes::{self, decimal};
 
-use super::Malformed;
+use super::{Malformed, numbers};
 
 /// The most cpus that the parser accepts; the grid checks whether any pool has that many.
 const MAX_CPUS: u128 = proto::limits::CPU_MILLI as u128 / 1_000;
@@ -25,6 +25,19 @@ pub fn cpu_milli(text: &str) -> Result<u64, Malformed> {
         return Err(malformed("more than 1000000 cpus"));
     }
     Ok((value * 1000).div_ceil(scale) as u64)
+}
+
+/// A number of GPUs. The error for a fraction names the way to share a card.
+pub fn gpus(text: &str) -> Result<u32, Malformed> {
+    let is_fraction = decimal(text).is_some_and(|(value, scale)| !value.is_multiple_of(scale));
+    if is_fraction {
+        return Err(Malformed::new(
+            "a task can't ask for a part of a GPU; to share a card, give its worker several slots, such as `gpus = 4` or \
+             `millgrid dev --gpus 4`, and ask for 1",
+        ));
+    }
+
+    numbers::whole(text).ok_or_else(|| Malformed::new(format!("`{text}` is not a number of GPUs")))
 }
 
 /// Memory in MiB, rounded up.

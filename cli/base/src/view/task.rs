@@ -7,6 +7,7 @@ use serde_json::value::RawValue;
 use super::{
     Column, Row, or_dash, rows, text,
     times::{Moment, age, local, moment},
+    usage::gpus::GpuTotals,
 };
 use crate::grammar::words::Word;
 
@@ -26,6 +27,12 @@ pub struct Task {
     seconds: Option<f64>,
     cpu_seconds: Option<f64>,
     max_memory_mib: Option<u64>,
+    /// The mean utilization of the GPUs, if it was measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gpu_utilization_percent: Option<u32>,
+    /// The peak memory on one GPU, if it was measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_gpu_memory_mib: Option<u32>,
     /// The task's parameters in a sweep; null for an attempt.
     row: Option<Box<RawValue>>,
     /// The revision of the job that the attempt ran with; 0 is the job as it was submitted.
@@ -58,6 +65,8 @@ impl Task {
             seconds: measured.then_some(task.seconds),
             cpu_seconds: measured.then_some(task.cpu_seconds),
             max_memory_mib: measured.then_some(task.max_memory_mib),
+            gpu_utilization_percent: task.gpu_usage.and_then(|usage| usage.utilization_percent),
+            max_gpu_memory_mib: task.gpu_usage.and_then(|usage| usage.max_memory_mib),
             row: rows::json(&task.row),
             revision: task.revision,
             image_digest: text(&task.image_digest),
@@ -88,6 +97,10 @@ impl Task {
             seconds: measured.then_some(attempt.seconds),
             cpu_seconds: measured.then_some(attempt.cpu_seconds),
             max_memory_mib: measured.then_some(attempt.max_memory_mib),
+            gpu_utilization_percent: attempt
+                .gpu_usage
+                .and_then(|usage| usage.utilization_percent),
+            max_gpu_memory_mib: attempt.gpu_usage.and_then(|usage| usage.max_memory_mib),
             row: None,
             revision: attempt.revision,
             image_digest: text(&attempt.image_digest),
@@ -112,6 +125,8 @@ impl Task {
             self.cause.as_ref().map(|cause| format!("{cause}{code}")),
             self.worker.clone(),
             self.seconds.map(|seconds| format!("{seconds:.1}s")),
+            self.gpu_utilization_percent
+                .map(|percent| format!("gpus {percent}% busy")),
             self.revision_words(),
             self.image_digest.clone(),
             text(&self.detail),
@@ -211,6 +226,9 @@ pub fn screen(task: &v1::Task) -> Vec<String> {
         "memory",
         view.max_memory_mib.map(|mib| format!("{mib}M at most")),
     );
+    let mut gpu_totals = GpuTotals::default();
+    gpu_totals.add(task);
+    line("gpus", gpu_totals.words());
     for (name, moment) in [
         ("created", view.create_time),
         ("started", view.start_time),

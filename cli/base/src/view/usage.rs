@@ -1,9 +1,12 @@
 //! The resources that a job's tasks requested, compared with their usage.
 
+pub(super) mod gpus;
+
 use std::time::Duration;
 
 use proto::v1::{Cause, Job, Task, TaskUsage};
 
+use self::gpus::GpuTotals;
 use super::{
     times,
     worker::{cpus, memory},
@@ -22,12 +25,14 @@ pub struct Usage {
     max_memory_mib: u64,
     /// The highest average load of a task.
     max_cpus: Option<f64>,
+    gpus: GpuTotals,
 }
 
 impl Usage {
     /// Counts a task in.
     pub fn add(&mut self, task: &Task) {
         self.seconds.push(task.seconds);
+        self.gpus.add(task);
         self.max_memory_mib = self.max_memory_mib.max(task.max_memory_mib);
         if task.seconds >= MIN_MEASURED_SECONDS {
             self.max_cpus = Some(
@@ -102,6 +107,13 @@ impl Usage {
                 words += &format!(": `--mem {}` would do for one process", memory(enough));
             }
             facts.push(("memory", words));
+        }
+
+        if let Some(mut words) = self.gpus.words() {
+            if advises && let Some(advice) = self.gpus.advice(asked.cpu_milli) {
+                words += &format!(": {advice}");
+            }
+            facts.push(("gpus", words));
         }
         facts
     }

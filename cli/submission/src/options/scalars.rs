@@ -79,6 +79,8 @@ scalars! {
     BackoffText(Backoff) = retrying::backoff, |Backoff { min, max }| [min, max].map(duration::exact).join(".."), text(".");
     Cpus(u64) = resources::cpu_milli, thousandths,
         number_or(json!({ "type": "number", "minimum": 0.001, "maximum": 1_000_000 }), DECIMAL);
+    Gpus(u32) = resources::gpus, |count| count,
+        number_or(json!({ "type": "integer", "minimum": 0, "maximum": NO_MAXIMUM }), "^-?[0-9]+$");
     Factor(u32) = resources::factor_milli, |factor| thousandths(factor.into()),
         number_or(json!({ "type": "number", "exclusiveMinimum": 1, "maximum": 100 }), DECIMAL);
     Amount(u64) = money::max_cost, money::exact, number_or(json!({ "type": "number", "exclusiveMinimum": 0 }), DECIMAL);

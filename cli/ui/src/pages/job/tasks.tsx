@@ -15,7 +15,7 @@ import { Table } from "../../parts/table";
 import { parameter, replaceParameters, taskHref } from "../../route";
 import { compareValues, parseFilter, parseRow } from "../../rows";
 import { parseStates } from "../../states";
-import { type RunColumn, runColumns } from "../task/columns";
+import { gpuColumns, type RunColumn, runColumns } from "../task/columns";
 import { BadIndexes, parseIndexes } from "./indexes";
 import { describeRevision } from "./revisions";
 
@@ -82,7 +82,7 @@ function TaskTable({ job, read }: { job: Job; read: Page<Task> }) {
       );
       return { title: name, sort: `row.${name}`, value, cell };
     }),
-    ...runColumns<Task>((task) => live.get(task.index)).map((column) => ({
+    ...[...runColumns<Task>((task) => live.get(task.index)), ...gpuColumns(read.items)].map((column) => ({
       ...column,
       sort: column.value && column.title.toLowerCase(),
     })),

@@ -7,6 +7,7 @@ import { Badge, Elapsed, When } from "../../parts/badges";
 import type { Column } from "../../parts/table";
 import { href } from "../../route";
 import { hasEnded, outcome, taskState, wasInterrupted } from "../../states";
+import { gpuUse } from "./gpus";
 
 type Run = Task | Attempt;
 
@@ -42,6 +43,19 @@ export function usageOf(run: Run, live: TaskUsage | undefined): { cpus?: number;
 
 /** A column, with the value by which it can be sorted. */
 export type RunColumn<T> = Column<T> & { value?: (run: T) => string | number | undefined };
+
+/** The columns of GPUs, for a table in which any were measured. */
+export function gpuColumns<T extends Run>(runs: T[]): RunColumn<T>[] {
+  if (!runs.some((run) => run.gpuUsage)) return [];
+  const column = (title: string, value: (run: T) => number | undefined, format: (value: number) => string) => {
+    const cell = (amount: number | undefined) => (amount === undefined ? DASH : format(amount));
+    return { title, class: "number", value, cell: (run: T) => cell(value(run)) };
+  };
+  return [
+    column("GPUs", (run) => run.gpuUsage?.utilizationPercent, gpuUse),
+    column("GPU memory", (run) => run.gpuUsage?.maxMemoryMib, mebibytes),
+  ];
+}
 
 export function runColumns<T extends Run>(live: (run: T) => TaskUsage | undefined): RunColumn<T>[] {
   const used = (title: string, name: "cpus" | "memory", format: (value: number) => string): RunColumn<T> => {

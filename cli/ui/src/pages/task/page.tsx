@@ -21,7 +21,8 @@ import { hasResults, TaskFiles, WrittenFiles } from "../job/results";
 import { describeRevision, findRevision } from "../job/revisions";
 import { WhyWaiting } from "../job/why";
 import { AttemptSelect, chosenAttempt } from "./attempt-select";
-import { RunBadge, runColumns, RunTime, usageOf, WorkerLink } from "./columns";
+import { gpuColumns, RunBadge, runColumns, RunTime, usageOf, WorkerLink } from "./columns";
+import { gpuAdvice, gpuUse } from "./gpus";
 import { RowFacts } from "./row";
 
 export function TaskPage({ jobId, index }: { jobId: bigint; index: bigint }) {
@@ -57,6 +58,8 @@ function Details({ job, task }: { job: Job | undefined; task: Task }) {
   const { resources, timeLimit } = findRevision(job, task.revision) ?? job?.spec ?? {};
   const of = (limit: number | bigint | undefined, format: (limit: number) => string) =>
     limit ? ` of ${format(Number(limit))}` : "";
+  const { utilizationPercent: gpuPercent, maxMemoryMib: gpuMemoryMib } = task.gpuUsage ?? {};
+  const idleGpus = resources && gpuAdvice(task, Number(resources.cpuMilli));
   const showsFiles = job && hasResults(job) && mayRead(job);
   const mayHaveLeftFiles = state === "failed" || state === "cancelled" || task.attempt > 1;
   const logs = ["logs", `${jobId}.${index}`, ...(attempt === task.attempt ? [] : ["--attempt", `${attempt}`])];
@@ -104,6 +107,9 @@ function Details({ job, task }: { job: Job | undefined; task: Task }) {
                     live ? "Memory now" : "Memory",
                     used.memory !== undefined && mebibytes(used.memory) + of(resources?.memoryMib, mebibytes),
                   ],
+                  ["GPUs", gpuPercent !== undefined && gpuUse(gpuPercent)],
+                  ["GPU memory", gpuMemoryMib !== undefined && mebibytes(gpuMemoryMib)],
+                  ["Idle GPUs", idleGpus && <Sentence text={idleGpus} />],
                   ["Progress", reported(progress)],
                   ["Revision", task.attempt > 0 && describeRevision(job, task.revision)],
                   ["Image", task.imageDigest],
@@ -135,6 +141,7 @@ function Details({ job, task }: { job: Job | undefined; task: Task }) {
                 ),
               },
               ...runColumns<Attempt>(() => live),
+              ...gpuColumns(task.attempts),
               Boolean(job?.revisions.length) && {
                 title: "Revision",
                 cell: ({ revision }) => describeRevision(job, revision),
