@@ -37,6 +37,20 @@ impl Machine {
         machine
     }
 
+    /// Like `start`, with further variables in the agent's environment.
+    #[track_caller]
+    pub fn start_with_variables(
+        grid: &Grid,
+        name: &str,
+        extra: &str,
+        variables: Vec<(&'static str, String)>,
+    ) -> Self {
+        let mut machine = Self::prepare(grid, name, &format!("{AS_WORKER}{extra}"));
+        machine.environment.extend(variables);
+        machine.start_agent();
+        machine
+    }
+
     /// Like `start`, with a disk of `mib` MiB. Where mounting isn't permitted it reports a skip and returns `None`, or
     /// fails under `CI=true`.
     #[track_caller]

@@ -35,6 +35,7 @@ const SUBMITS: &[(i32, &[&str], &[&str])] = &[
     (2, &["mem"], &["--mem", "8Q", "--", "true"]),
     (2, &["gpus"], &["--gpus", "-1", "--", "true"]),
     (2, &["gpus"], &["--gpus", "some", "--", "true"]),
+    (2, &["several slots"], &["--gpus", "0.5", "--", "true"]),
     (2, &["scratch"], &["--scratch", "x", "--", "true"]),
     (2, &["time"], &["--time", "0s", "--", "true"]),
     (2, &["time"], &["--time", "-5s", "--", "true"]),

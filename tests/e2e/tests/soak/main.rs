@@ -4,6 +4,7 @@
 mod accounting;
 mod conda;
 mod containers;
+mod gpus;
 mod images;
 mod jupyter;
 #[allow(dead_code)]
