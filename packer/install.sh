@@ -26,11 +26,11 @@ if systemctl is-enabled --quiet dlami-nvme.service 2> /dev/null; then
   # Waits for a run that has begun.
   systemctl start dlami-nvme.service || true
   if volume=$(findmnt --noheadings --output SOURCE --mountpoint /opt/dlami/nvme); then
-    group=$(lvs --noheadings --options vg_name "$volume" | xargs)
-    disks=$(pvs --noheadings --options pv_name --select "vg_name=$group")
     umount /opt/dlami/nvme
-    vgremove --force "$group"
-    xargs wipefs --all <<< "$disks"
+    # `millgrid-machine prepare` overwrites what LVM leaves on the disks, and reuses a file system that isn't on LVM.
+    if group=$(lvs --noheadings --options vg_name "$volume" | xargs); then
+      vgremove --force "$group"
+    fi
   fi
   systemctl disable dlami-nvme.service
 fi

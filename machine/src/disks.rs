@@ -27,7 +27,7 @@ const NOTHING: i32 = 2;
 pub struct Disk {
     /// The kernel's name, e.g. `nvme1n1`.
     pub name: String,
-    /// The RAID array of which the device is a member.
+    /// The RAID array or logical volume of which the device is a member.
     pub array: Option<String>,
 }
 
@@ -114,6 +114,24 @@ pub fn attached(host: &Host, volume: &str) -> Result<Option<Disk>, DeviceError> 
 /// The disks that are part of the machine itself, by name.
 pub fn instance_stores(host: &Host) -> Result<Vec<Disk>, DeviceError> {
     all(host, "device/model", INSTANCE_STORE)
+}
+
+/// Whether a device is an instance store, or is made of nothing else.
+pub fn is_ephemeral(host: &Host, name: &str) -> Result<bool, DeviceError> {
+    let stores = instance_stores(host)?;
+    let is_store = |name: &str| stores.iter().any(|store| store.name == name);
+    if is_store(name) {
+        return Ok(true);
+    }
+
+    let path = host.at(format!("/sys/block/{name}/slaves"));
+    let members = fs::read_dir(&path)
+        .and_then(|entries| entries.collect::<io::Result<Vec<_>>>())
+        .map_err(|error| DeviceError::Unreadable { path, error })?;
+    let has_only_stores = members
+        .iter()
+        .all(|member| is_store(&member.file_name().to_string_lossy()));
+    Ok(has_only_stores && !members.is_empty())
 }
 
 /// The devices whose sysfs attribute `fact` has this value, sorted by name.
@@ -271,6 +289,21 @@ mod tests {
             instance_stores(&host).unwrap(),
             [disk("nvme1n1", Some("md127")), disk("nvme3n1", None)]
         );
+    }
+
+    #[test]
+    fn an_array_with_a_volume_in_it_is_not_ephemeral() {
+        let root = tempfile::tempdir().unwrap();
+        let host = Host::new(root.path().to_owned());
+        for path in ["nvme1n1/device", "md0/slaves/nvme1n1"] {
+            fs::create_dir_all(host.at("/sys/block").join(path)).unwrap();
+        }
+        fs::write(host.at("/sys/block/nvme1n1/device/model"), INSTANCE_STORE).unwrap();
+        assert!(is_ephemeral(&host, "nvme1n1").unwrap());
+        assert!(is_ephemeral(&host, "md0").unwrap());
+
+        fs::create_dir(host.at("/sys/block/md0/slaves/nvme2n1")).unwrap();
+        assert!(!is_ephemeral(&host, "md0").unwrap());
     }
 
     #[test]

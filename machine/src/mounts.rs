@@ -1,6 +1,6 @@
 //! Formatting and mounting file systems.
 //!
-//! *Invariant*: only a blank device is formatted.
+//! *Invariant*: only a blank device is formatted, or instance stores that have no file system.
 
 use std::{
     fs, io,
@@ -25,6 +25,8 @@ pub enum Format {
     Ext4,
     /// The file system for scratch space: reflinks let inputs share blocks with the cache.
     Xfs,
+    /// The same, also over data that is not a file system. Only for instance stores, whose data ends with the machine.
+    XfsOverLeftovers,
 }
 
 /// A failure to mount a file system.
@@ -59,7 +61,7 @@ pub enum MountError {
     },
 }
 
-/// Mounts a device, and formats it before if it is blank.
+/// Mounts a device, and formats it before if its content and `format` allow that.
 pub async fn device(
     host: &Host,
     device: &Path,
@@ -107,11 +109,15 @@ fn calls(
         // No room is kept for root: coordinators have a reserve of their own.
         Format::Ext4 => Call::new("mkfs.ext4", ["-q", "-m", "0"]),
         Format::Xfs => Call::new("mkfs.xfs", ["-q"]),
+        Format::XfsOverLeftovers => Call::new("mkfs.xfs", ["-q", "-f"]),
     };
     let mount = Call::new("mount", ["-o", "noatime,nodev,nosuid"]).with([device, place]);
     match &content {
         Content::Blank => Ok(vec![make.with([device]), mount]),
         Content::FileSystem(_) => Ok(vec![mount]),
+        Content::ArrayMember | Content::Other(_) if format == Format::XfsOverLeftovers => {
+            Ok(vec![make.with([device]), mount])
+        }
         Content::ArrayMember | Content::Other(_) => Err(MountError::Occupied {
             device: device.to_owned(),
             content: content.to_string(),
@@ -232,6 +238,16 @@ mod tests {
             )
             .unwrap_err();
         }
+    }
+
+    #[test]
+    fn an_instance_store_is_formatted_unless_it_has_a_file_system() {
+        let mount = "mount -o noatime,nodev,nosuid /dev/nvme1n1 /var/lib/millgrid";
+        let format = Format::XfsOverLeftovers;
+        let lvm = Content::Other("LVM2_member".to_owned());
+
+        check(lvm, format, &["mkfs.xfs -q -f /dev/nvme1n1", mount]);
+        check(Content::FileSystem("xfs".to_owned()), format, &[mount]);
     }
 
     #[test]

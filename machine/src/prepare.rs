@@ -271,25 +271,17 @@ impl Preparation {
                         value: self.facts.instance.clone(),
                         ends_with_machine: true,
                     };
-                    let size_gib = wanted.size_gib;
-                    let kind = SCRATCH_KIND.to_owned();
-                    let tags = wanted.tags.clone();
-                    Some(
-                        self.volume(
-                            &purpose,
-                            NewVolume {
-                                size_gib,
-                                kind,
-                                tags,
-                                ..NewVolume::default()
-                            },
-                        )
-                        .await?,
-                    )
+                    let new = NewVolume {
+                        size_gib: wanted.size_gib,
+                        kind: SCRATCH_KIND.to_owned(),
+                        tags: wanted.tags.clone(),
+                        ..NewVolume::default()
+                    };
+                    Some((self.volume(&purpose, new).await?, Format::Xfs))
                 }
             };
-            if let Some(device) = device {
-                mounts::device(&self.host, &device, Format::Xfs, &wanted.mount).await?;
+            if let Some((device, format)) = device {
+                mounts::device(&self.host, &device, format, &wanted.mount).await?;
             }
         }
         for file_system in &self.told.efs {

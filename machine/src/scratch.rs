@@ -3,14 +3,15 @@
 //! Several instance stores are joined by the kernel's RAID 0: a worker has one scratch directory, and one task may need
 //! more room than one disk has. RAID 0 risks little: data on instance stores is gone with the machine anyway.
 //!
-//! LVM would need more programs in the machine image.
+//! LVM would need more programs in the machine image. AWS's Deep Learning AMI uses it on the stores at boot, so they need
+//! not be blank.
 
 use std::path::PathBuf;
 
 use crate::{
     disks::{self, Content, DeviceError, Disk},
     host::{Call, Host},
-    mounts::MountError,
+    mounts::{Format, MountError},
 };
 
 /// The array's name.
@@ -23,14 +24,12 @@ enum ScratchStep {
     Nothing,
     /// Use this device: the only store, or the array of all.
     Use(String),
-    /// Run this `mdadm` command, then check again.
-    Join(Call),
-    /// The store at this index holds data.
-    Occupied(usize),
+    /// Run these commands, then check again.
+    Join(Vec<Call>),
 }
 
-/// The device that all instance stores are on; nothing if there are none.
-pub async fn instance_store(host: &Host) -> Result<Option<PathBuf>, MountError> {
+/// The device that all instance stores are on, and how it may be formatted; nothing if there are none.
+pub async fn instance_store(host: &Host) -> Result<Option<(PathBuf, Format)>, MountError> {
     // The first pass may build the array; the second finds it.
     for _ in 0..2 {
         let disks = disks::instance_stores(host)?;
@@ -41,14 +40,18 @@ pub async fn instance_store(host: &Host) -> Result<Option<PathBuf>, MountError> 
         }
         match next(&disks, &paths, &contents) {
             ScratchStep::Nothing => return Ok(None),
-            ScratchStep::Use(name) => return Ok(Some(host.at(format!("/dev/{name}")))),
-            ScratchStep::Join(call) => call.run().await?,
-            ScratchStep::Occupied(index) => {
-                let content = format!("{}, and can't be joined with the others", contents[index]);
-                return Err(MountError::Occupied {
-                    device: paths[index].clone(),
-                    content,
-                });
+            ScratchStep::Use(name) => {
+                let format = if disks::is_ephemeral(host, &name)? {
+                    Format::XfsOverLeftovers
+                } else {
+                    Format::Xfs
+                };
+                return Ok(Some((host.at(format!("/dev/{name}")), format)));
+            }
+            ScratchStep::Join(calls) => {
+                for call in calls {
+                    call.run().await?;
+                }
             }
         }
     }
@@ -67,25 +70,23 @@ fn next(disks: &[Disk], paths: &[PathBuf], contents: &[Content]) -> ScratchStep 
             .iter()
             .all(|content| *content == Content::ArrayMember) =>
         {
-            ScratchStep::Join(Call::new("mdadm", ["--assemble", ARRAY]).with(paths))
+            ScratchStep::Join(vec![Call::new("mdadm", ["--assemble", ARRAY]).with(paths)])
         }
-        _ => match contents
-            .iter()
-            .position(|content| *content != Content::Blank)
-        {
-            Some(index) => ScratchStep::Occupied(index),
-            None => {
-                let create = [
-                    "--create",
-                    ARRAY,
-                    "--run",
-                    "--level=0",
-                    "--raid-devices",
-                    &count,
-                ];
-                ScratchStep::Join(Call::new("mdadm", create).with(paths))
-            }
-        },
+        _ => {
+            let create = [
+                "--create",
+                ARRAY,
+                "--run",
+                "--level=0",
+                "--raid-devices",
+                &count,
+            ];
+            // `wipefs` refuses a device that is mounted.
+            ScratchStep::Join(vec![
+                Call::new("wipefs", ["--all"]).with(paths),
+                Call::new("mdadm", create).with(paths),
+            ])
+        }
     }
 }
 
@@ -106,8 +107,10 @@ mod tests {
         let step = match next(&disks, &paths, contents) {
             ScratchStep::Nothing => "nothing".to_owned(),
             ScratchStep::Use(name) => format!("use {name}"),
-            ScratchStep::Join(call) => call.to_string(),
-            ScratchStep::Occupied(index) => format!("occupied {index}"),
+            ScratchStep::Join(calls) => {
+                let calls: Vec<String> = calls.iter().map(Call::to_string).collect();
+                calls.join("; ")
+            }
         };
         assert_eq!(step, expected);
     }
@@ -118,9 +121,12 @@ mod tests {
         check(&[], None, "nothing");
         check(&[Content::Blank], None, "use nvme1n1");
         check(&[ext4()], None, "use nvme1n1");
-        let create = "mdadm --create /dev/md/millgrid --run --level=0 --raid-devices 2 /dev/nvme1n1 /dev/nvme2n1";
+        let create = "wipefs --all /dev/nvme1n1 /dev/nvme2n1; \
+                      mdadm --create /dev/md/millgrid --run --level=0 --raid-devices 2 /dev/nvme1n1 /dev/nvme2n1";
         check(&[Content::Blank, Content::Blank], None, create);
-        check(&[Content::Blank, ext4()], None, "occupied 1");
+        check(&[Content::Blank, ext4()], None, create);
+        let lvm = Content::Other("LVM2_member".to_owned());
+        check(&[lvm, Content::ArrayMember], None, create);
         // After a reboot, whether the system has joined them by itself or not.
         let assemble = "mdadm --assemble /dev/md/millgrid /dev/nvme1n1 /dev/nvme2n1";
         check(

@@ -17,6 +17,8 @@ use fake::Aws;
 use test_needs::Need;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// XFS needs 300 MB. The file is sparse.
+const DISK_BYTES: u64 = 320 << 20;
 const WORKER: &str = r#"
 role = "worker"
 scratch = { mount = "/var/lib/millgrid-worker" }
@@ -118,7 +120,10 @@ impl Machine {
     /// Makes a volume's device appear.
     fn plug_in(&mut self, volume: &str) {
         let image = self.folder.path().join("image");
-        fs::File::create(&image).unwrap().set_len(64 << 20).unwrap();
+        fs::File::create(&image)
+            .unwrap()
+            .set_len(DISK_BYTES)
+            .unwrap();
         let made = Command::new("/sbin/losetup")
             .args(["--find", "--show"])
             .arg(image)
@@ -138,8 +143,24 @@ impl Machine {
         self.device = Some(device);
     }
 
+    /// Does to the device what the Deep Learning AMI and `packer/install.sh` do, without the kernel's device mapper.
+    fn use_with_lvm(&self) {
+        let script = r#"
+            device=$1
+            lvm() { /sbin/lvm "$@" --devices "$device" --driverloaded n --config 'backup { backup = 0 archive = 0 }'; }
+            lvm vgcreate vg.01 "$device"
+            lvm lvcreate --activate n --zero n --extents 100%FREE --name lv_ephemeral vg.01
+            lvm vgremove --force vg.01"#;
+        let used = Command::new("/bin/sh")
+            .args(["-ec", script, "sh", self.device.as_deref().unwrap()])
+            .env("LVM_SYSTEM_DIR", self.folder.path())
+            .output()
+            .unwrap();
+        assert!(used.status.success(), "{used:?}");
+    }
+
     fn unmount(&self) {
-        for place in ["var/lib/millgrid", "efs"] {
+        for place in ["var/lib/millgrid", "var/lib/millgrid-worker", "efs"] {
             let _ = Command::new("/bin/umount").arg(self.at(place)).output();
         }
     }
@@ -311,6 +332,37 @@ fn a_coordinators_volume_comes_back_with_what_was_on_it() {
     assert!(!success, "{said}");
     assert!(said.contains("ec2:DescribeVolumes"), "{said}");
     assert!(!machine.at("etc/millgrid/coordinator.toml").exists());
+}
+
+#[test]
+fn what_lvm_has_left_is_overwritten_on_an_instance_store_and_never_on_a_volume() {
+    if !test_needs::are_met(&[
+        Need::Mounts,
+        Need::LoopDevices,
+        Need::Program("/sbin/lvm"),
+        Need::Program("/sbin/mkfs.xfs"),
+    ]) {
+        return;
+    }
+
+    let mut machine = Machine::new(&WORKER.replace("{ mount", "{ size_gib = 1, mount"));
+    machine.plug_in("vol-1");
+    machine.use_with_lvm();
+    let (success, said) = machine.prepare();
+    assert!(!success, "{said}");
+    assert!(said.contains("LVM2_member; wipe it"), "{said}");
+
+    let model = machine.at("sys/block/nvme1n1/device/model");
+    fs::write(model, "Amazon EC2 NVMe Instance Storage\n").unwrap();
+    machine.prepared();
+
+    // The file is on the store, and a reboot keeps it.
+    let log = "var/lib/millgrid-worker/log";
+    fs::write(machine.at(log), "entries").unwrap();
+    machine.unmount();
+    assert!(!machine.at(log).exists());
+    machine.prepared();
+    assert_eq!(machine.read(log), "entries");
 }
 
 #[test]

@@ -92,7 +92,7 @@ pub const STEPS: &[TestStep] = &[
     tests("integration", Lane::Foreground, units::integration)
         .with_programs(GRID)
         .with_tests(units::starts_processes)
-        .needs(&[IP, NPM]),
+        .needs(&[IP, NPM, ("lvm", "lvm2"), ("mkfs.xfs", "xfsprogs")]),
     tests("e2e", Lane::Foreground, e2e::run)
         .with_programs(GRID)
         .with_tests(e2e::is_grid)
