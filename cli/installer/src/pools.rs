@@ -40,6 +40,9 @@ pub struct Pool {
     /// Whether the pool runs multi-node jobs.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub gangs: bool,
+    /// Whether a pool for multi-node jobs uses all zones instead of one.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub all_zones: bool,
     /// Whether the machines are in a cluster placement group.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub placement_group: bool,
@@ -298,6 +301,7 @@ fn with_options<'a>(
             ("on_demand" | "on-demand", _) => pool.spot = false,
             ("gangs", _) => pool.gangs = true,
             ("placement_group" | "placement-group", _) => pool.placement_group = true,
+            ("all_zones" | "all-zones", _) => pool.all_zones = true,
             ("efa", _) => pool.efa = true,
             (_, Some(("zone", zone))) if is_name(zone, 64) => pool.zone = Some(zone.to_owned()),
             (_, Some(("package" | "packages", names))) if names.split(',').all(is_package) => {
@@ -305,8 +309,8 @@ fn with_options<'a>(
             }
             _ => {
                 return Err(Malformed::new(format!(
-                    "invalid option `{option}`; expected spot, on_demand, gangs, placement_group, efa, zone=ZONE or \
-                     packages=NAME,..., and on Fargate image=IMAGE"
+                    "invalid option `{option}`; expected spot, on_demand, gangs, all_zones, placement_group, efa, \
+                     zone=ZONE or packages=NAME,..., and on Fargate image=IMAGE"
                 )));
             }
         }
@@ -398,14 +402,14 @@ mod tests {
         let variables = |text| json!(named(text).unwrap().1);
         let mut expected = json!({ "instance_types": ["p5.48xlarge"], "min_size": 0, "max_size": 4, "spot": false });
         assert_eq!(variables("mpi=p5.48xlarge:0..4"), expected);
-        ["gangs", "placement_group", "efa"]
+        ["gangs", "all_zones", "placement_group", "efa"]
             .into_iter()
             .for_each(|option| expected[option] = true.into());
         expected["packages"] = json!(["gcc-c++"]);
         expected["zone"] = "us-east-1b".into();
         assert_eq!(
             variables(
-                "mpi=p5.48xlarge:0..4:efa:gangs:placement_group:zone=us-east-1b:package=gcc-c++"
+                "mpi=p5.48xlarge:0..4:efa:gangs:all_zones:placement_group:zone=us-east-1b:package=gcc-c++"
             ),
             expected
         );

@@ -53,6 +53,7 @@ module "pool" {
   plain_group          = var.plain_groups
   metrics_mode         = each.value.metrics_mode
   gangs                = each.value.gangs
+  all_zones            = each.value.all_zones
   placement_group      = each.value.placement_group
   efa                  = each.value.efa
   zone                 = each.value.zone

@@ -71,6 +71,7 @@ variable "pools" {
     spot              = optional(bool, false)
     metrics_mode      = optional(bool, false)
     gangs             = optional(bool, false)
+    all_zones         = optional(bool, false)
     placement_group   = optional(bool, false)
     efa               = optional(bool, false)
     zone              = optional(string)
@@ -109,7 +110,7 @@ variable "pools" {
     `labels` of its workers. modules/pool says more of the others.
 
     Instance types that the region lacks are left out. A pool with no type in the grid's zones is an error, or with `if_offered` is left out too.
-    `gangs` lets the pool run multi-node jobs; `placement_group` and `efa` imply it, and keep the pool in one `zone`.
+    `gangs` lets the pool run multi-node jobs, in one `zone` unless it has `all_zones`; `placement_group` and `efa` imply it, always in one zone.
     `ecr_repositories`, `image_mirrors`, `mounts` and `s3_requester_pays` are the worker's keys. A repository of this account and region needs only its name.
     With `declare_pools`: `min_size`, `shared_limit` (a key of `shared_limits`), and `idle_seconds` before an idle machine is stopped (null: automatic).
     Without an image: the pool's own `release`, for another architecture; `base_image`, `packages` and `pythons`, as in modules/boot.

@@ -83,6 +83,12 @@ variable "gangs" {
   }
 }
 
+variable "all_zones" {
+  type        = bool
+  default     = false
+  description = "Whether a pool with `gangs` uses all zones. Its multi-node jobs then start machines only if AWS lets the coordinators call LaunchInstances."
+}
+
 variable "placement_group" {
   type        = bool
   default     = false
@@ -98,7 +104,7 @@ variable "efa" {
 variable "zone" {
   type        = string
   default     = null
-  description = "The only zone of the pool's machines; null: all zones, or the first one with `placement_group`, `efa`, or `gangs` in a plain group."
+  description = "The only zone of the pool's machines; null: all zones, or the first one with `gangs`, `placement_group` or `efa`."
 
   validation {
     condition     = var.zone == null ? true : contains(keys(var.subnets), var.zone)

@@ -1,6 +1,6 @@
 """`up --size small` where AWS refuses a way to launch: it ends with a job that ran, or stops before anything bills.
 
-Each story has one pool and boots two machines. None takes its grid down, which other stories cover.
+Each story has one pool and boots two or three machines. None takes its grid down, which other stories cover.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ UP = f"aws up lab --region {REGION} --size small --pool cpu=m7i.large,m6i.large:
 FALLBACK = "falls back to setting the group's desired capacity"
 
 
-def up(account, laptop):
+def up(account, laptop, command=UP):
     """Returns what `up` printed, and the worker that ran its test job."""
-    printed = laptop.millgrid(*UP)
+    printed = laptop.millgrid(*command)
     assert "has run its test job" in printed
     assert not account.permissions.denied, account.permissions.denied
     (worker,) = account.groups.of(GROUP)
@@ -66,7 +66,10 @@ def test_on_demand_quota_of_one(account, laptop):
 
 def test_launch_instances_lacks_run_instances(account, laptop):
     account.restrictions.fleet_needs_run_instances = True
-    _, worker = up(account, laptop)
+    _, worker = up(account, laptop, [word.replace("0..1:spot", "0..2:spot:gangs") for word in UP])
     assert not is_plain(account) and worker.is_spot
     shown = laptop.millgrid("pool", "show", "cpu")
     assert FALLBACK in shown and "ec2:RunInstances" in shown
+
+    laptop.millgrid("submit", "--wait", "--nodes", "2", "--total-time", "10m", "--", "true")
+    assert [node.zone for node in account.groups.of(GROUP)] == [worker.zone] * 2

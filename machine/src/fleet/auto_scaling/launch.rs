@@ -34,6 +34,8 @@ const UNAVAILABLE: [&str; 4] = [
     "UnsupportedOperation",
     "ValidationError",
 ];
+/// In the message of a denial, which a fleet may report under a code of its own.
+const NOT_AUTHORIZED: &str = "not authorized";
 
 /// The reason why a group launched fewer instances than requested.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +65,8 @@ impl Shortfall {
     pub fn is_unavailable(&self) -> bool {
         self.refusals.values().flatten().any(|refusal| {
             let code = refusal.code.as_str();
-            aws::is_denial(code) || UNAVAILABLE.iter().any(|known| code.starts_with(known))
+            let is_denied = aws::is_denial(code) || refusal.message.contains(NOT_AUTHORIZED);
+            is_denied || UNAVAILABLE.iter().any(|known| code.starts_with(known))
         })
     }
 }
@@ -281,6 +284,20 @@ mod tests {
         ];
         let tokens = calls.map(|(request, round, zone, count)| token(request, round, zone, count));
         assert_eq!(tokens.iter().collect::<BTreeSet<_>>().len(), calls.len());
+    }
+
+    #[test]
+    fn a_denial_is_recognized_under_any_code() {
+        let refusal = Refusal {
+            code: "InvalidFleetConfiguration".to_owned(),
+            message: "You are not authorized to perform this operation.".to_owned(),
+        };
+        let shortfall = Shortfall {
+            group: "g".to_owned(),
+            refusals: BTreeMap::from([("a".to_owned(), vec![refusal])]),
+        };
+
+        assert!(shortfall.is_unavailable());
     }
 
     #[test]

@@ -62,11 +62,25 @@ run "machines_are_closed" {
   }
 }
 
-run "nodes_reach_each_other_in_every_zone" {
+run "nodes_start_in_one_zone_even_without_launch_instances" {
   command = plan
 
   variables {
     gangs = true
+  }
+
+  assert {
+    condition     = aws_autoscaling_group.this.vpc_zone_identifier == toset(["subnet-1"])
+    error_message = "The desired capacity can't choose a zone for a multi-node job."
+  }
+}
+
+run "nodes_reach_each_other_in_every_zone" {
+  command = plan
+
+  variables {
+    gangs     = true
+    all_zones = true
   }
 
   assert {
@@ -130,6 +144,7 @@ run "a_plain_group_needs_no_fleet" {
     plain_group    = true
     instance_types = ["m7i.xlarge"]
     gangs          = true
+    all_zones      = true
   }
 
   assert {

@@ -57,8 +57,8 @@ pub struct Args {
     #[arg(long, value_name = "TYPE", value_parser = syntax::instance_type)]
     pub coordinator_type: Option<String>,
     /// A pool of workers, with the options `spot`, `on_demand`, `packages=NAME,...`, `gangs` (for multi-node jobs),
-    /// `placement_group`, `efa` and `zone=ZONE`; repeat it to list all pools; `default[:OPTION]` stands for Spot pools with 2
-    /// to 96 vCPUs, and GPUs if your quota allows them; a TYPE such as `fargate-4cpu-16G` runs on Fargate, and takes
+    /// `all_zones`, `placement_group`, `efa` and `zone=ZONE`; repeat it to list all pools; `default[:OPTION]` stands for Spot
+    /// pools with 2 to 96 vCPUs, and GPUs if your quota allows them; a TYPE such as `fargate-4cpu-16G` runs on Fargate, and takes
     /// `image=IMAGE` as its last option [default: default]
     #[arg(long, value_name = "NAME=TYPE:MIN..MAX[:OPTION]", value_parser = pools::parse)]
     pool: Vec<PoolChoice>,
