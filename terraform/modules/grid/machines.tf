@@ -17,6 +17,8 @@ locals {
       # AWS counts a fraction of a GPU as 0, and the machine sees one device.
       has_gpu_fraction = anytrue([for gpu in type.gpus : gpu.count == 0])
       gpus             = sum(concat([0], [for gpu in type.gpus : max(gpu.count, 1) if gpu.manufacturer == "NVIDIA"]))
+      # NVIDIA's open kernel modules need Turing or newer. These are the older GPUs of EC2, in g2, p2, g3 and p3.
+      has_old_gpu = anytrue([for gpu in type.gpus : contains(["K520", "K80", "M60", "V100"], gpu.name)])
       # As workers write their label `gpu_model`.
       gpu_model = one([for gpu in type.gpus : replace(lower(gpu.name), "/server| /", "") if gpu.manufacturer == "NVIDIA"])
     }
@@ -105,14 +107,18 @@ resource "aws_s3_object" "release" {
       condition     = length(local.without_driver) == 0
       error_message = "Fractional GPUs need NVIDIA's GRID driver, which the stock image lacks: ${join(", ", local.without_driver)}. Choose types with whole GPUs, such as g6.xlarge, or give their pool a `base_image` that has the driver."
     }
+
+    precondition {
+      condition     = length(local.with_old_gpus) == 0
+      error_message = "The stock image has NVIDIA's open driver, which doesn't support the GPUs of ${join(", ", local.with_old_gpus)}. Choose g4dn, p4d or a newer type, or give their pool a `base_image` that has the proprietary driver."
+    }
   }
 }
 
 locals {
-  without_driver = distinct(flatten([
-    for name, pool in local.pools : [for type in pool.instance_types : type if local.types[type].has_gpu_fraction]
-    if pool.image == null && pool.base_image == null
-  ]))
+  stock_types    = distinct(flatten([for pool in values(local.pools) : pool.instance_types if pool.image == null && pool.base_image == null]))
+  without_driver = [for type in local.stock_types : type if local.types[type].has_gpu_fraction]
+  with_old_gpus  = [for type in local.stock_types : type if local.types[type].has_old_gpu]
   wrong_architecture = distinct(flatten([
     for name, path in local.releases : [
       for type in local.group_types[name] : type

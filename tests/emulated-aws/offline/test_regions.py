@@ -46,12 +46,13 @@ def test_plain_groups_are_on_demand_with_one_type_that_is_offered(terraform, aws
         ({"pools": {"cpu": pool("m6a.xlarge")}}, "no instance type of the pool cpu (m6a.xlarge)"),
         ({"pools": {"mpi": pool("p4d.24xlarge", zone="eu-north-1a")}}, "one of these zones: eu-north-1c."),
         ({"pools": {"gpu": pool("g6f.large")}}, "GRID driver"),
+        ({"region": "us-east-1", "pools": {"gpu": pool("p3dn.24xlarge")}}, "support the GPUs of p3dn.24xlarge"),
         ({"coordinator_type": "m6a.large"}, "m6a.large nowhere in this region"),
         ({"size": "small", "allow": ["203.0.113.7/32"]}, "A small grid has no load balancer"),
     ],
 )
 def test_what_could_never_work_is_refused(terraform, aws, tmp_path, inputs, refusal):
-    assert refusal in stock(terraform, tmp_path, region="eu-north-1", **inputs).refusal()
+    assert refusal in stock(terraform, tmp_path, **({"region": "eu-north-1"} | inputs)).refusal()
 
 
 @pytest.mark.soak
