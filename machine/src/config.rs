@@ -61,6 +61,11 @@ pub fn complete(told: &UserData, facts: &InstanceIdentity, host: &Host) -> Table
                 append(&mut config, "sandbox_writable", path(&efs.mount));
             }
             add_mounts(&mut config, told, host);
+            if let Some(gpus) = told.gpus_of(&facts.instance_type) {
+                config
+                    .entry("expected_gpus")
+                    .or_insert(Value::Integer(gpus.into()));
+            }
             let labels = config
                 .entry("labels")
                 .or_insert_with(|| Value::Table(Table::new()));
@@ -167,6 +172,22 @@ mod tests {
             worker("files.tasks-use-role = ''").get("task_credentials"),
             None
         );
+    }
+
+    #[test]
+    fn a_worker_expects_the_gpus_of_its_own_instance_type() {
+        let user_data = |gpus: &str| format!("role = 'worker'\nfiles.'gpus.json' = '{gpus}'\n");
+        let expected = |told: &str| completed(told, &[]).remove("expected_gpus");
+
+        let mixed = user_data(r#"{"c7g.4xlarge": 4, "other": 8}"#);
+        assert_eq!(expected(&mixed), Some(Value::Integer(4)));
+        assert_eq!(expected(&user_data(r#"{"other": 8}"#)), None);
+
+        let overridden = format!("{mixed}config.expected_gpus = 0");
+        assert_eq!(expected(&overridden), Some(Value::Integer(0)));
+
+        let error = UserData::parse(&user_data("4")).unwrap_err();
+        assert!(error.to_string().contains("files.gpus.json"), "{error}");
     }
 
     #[test]

@@ -16,6 +16,8 @@ use crate::volumes::{SCRATCH, SLOT, USED};
 const MAX_BYTES: usize = 16 << 10;
 /// The prefix of a secret's source: a parameter of AWS Systems Manager.
 const PARAMETER: &str = "ssm:";
+/// The file with the number of GPUs of each instance type. Older images ignore a file, and would refuse an unknown key.
+const GPUS_FILE: &str = "gpus.json";
 
 /// The validated user data.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -261,7 +263,21 @@ impl UserData {
                 );
             }
         }
+        if let Some(text) = told.files.get(GPUS_FILE)
+            && gpus_by_type(text).is_none()
+        {
+            return wrong(
+                format!("files.{GPUS_FILE}"),
+                text,
+                r#"give the GPUs of each instance type, such as {"g4dn.xlarge": 1}"#,
+            );
+        }
         Ok(told)
+    }
+
+    /// The number of GPUs that a machine of this type has, if the user data says so.
+    pub fn gpus_of(&self, instance_type: &str) -> Option<u32> {
+        gpus_by_type(self.files.get(GPUS_FILE)?)?.remove(instance_type)
     }
 }
 
@@ -281,6 +297,10 @@ impl Role {
 /// The parameter that `ssm:NAME` means.
 pub fn parameter(source: &str) -> Option<&str> {
     source.strip_prefix(PARAMETER).filter(|name| is_name(name))
+}
+
+fn gpus_by_type(text: &str) -> Option<BTreeMap<String, u32>> {
+    serde_json::from_str(text).ok()
 }
 
 fn is_name(text: &str) -> bool {

@@ -43,6 +43,23 @@ def test_pools_override_the_defaults_and_numbers_stay_integers():
         assert expected in files["big.json"]
 
 
+@pytest.mark.parametrize(
+    ("setting", "expected"),
+    [
+        ("pools.cpu.gpus=2", ["2"]),
+        ("pools.cpu.gpus=0", []),
+        ("pools.cpu.gpus=2,image.tag=0.4.0", []),
+        ("pools.cpu.gpus=2,pools.cpu.image=own:1", []),
+        ("pools.cpu.gpus=2,pools.cpu.config.expected_gpus=0", ["0"]),
+    ],
+)
+def test_a_worker_expects_its_gpus_unless_it_may_not_know_the_key(setting, expected):
+    objects = yaml.safe_load_all(run("helm", "template", "lab", CHART, f"--set=s3.bucket=lab,{setting}").stdout)
+    (pod,) = [one["template"] for one in objects if one and one["kind"] == "PodTemplate"]
+    variables = pod["spec"]["containers"][0]["env"]
+    assert [one["value"] for one in variables if one["name"] == "MILLGRID_WORKER_EXPECTED_GPUS"] == expected
+
+
 def test_the_chart_has_the_version_of_the_programs():
     version = yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"]
     assert f'version = "{version}"' in (CHART.parents[1] / "Cargo.toml").read_text().splitlines()

@@ -99,6 +99,11 @@ containers:
       - name: MILLGRID_WORKER_{{ upper $key }}
         value: {{ kindIs "float64" $value | ternary (toJson $value) (join "," $value) | quote }}
       {{- end }}
+      {{- /* A worker before 0.5 refuses this key, and a pool's own image may have one. */}}
+      {{- $mayBeOlder := or $pool.image (regexMatch "^v?0[.][0-4][.]" (toString $root.Values.image.tag)) }}
+      {{- if and $pool.gpus (not $mayBeOlder) (not (hasKey $pool.config "expected_gpus")) }}
+      - {name: MILLGRID_WORKER_EXPECTED_GPUS, value: {{ quote $pool.gpus }}}
+      {{- end }}
       {{- if not $pool.gpus }}
       # CUDA images set this to `all`, which would expose every GPU of the node.
       - {name: NVIDIA_VISIBLE_DEVICES, value: void}

@@ -49,6 +49,7 @@ module "pool" {
   installer            = local.boot[each.key].installer
   root                 = local.boot[each.key].root
   instance_types       = each.value.instance_types
+  gpus                 = { for type in each.value.instance_types : type => local.types[type].gpus if local.types[type].gpus > 0 }
   spot                 = each.value.spot
   plain_group          = var.plain_groups
   metrics_mode         = each.value.metrics_mode

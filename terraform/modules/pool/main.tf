@@ -3,7 +3,9 @@
 
 locals {
   name = "${var.grid}-${var.name}"
-  files = merge(var.files, { "ca.pem" = var.authority }, var.tasks_use_role ? {
+  # A file instead of a key of `config`, because the worker of an older image refuses keys that it doesn't know.
+  gpu_files = length(var.gpus) == 0 ? {} : { "gpus.json" = jsonencode(var.gpus) }
+  files = merge(var.files, local.gpu_files, { "ca.pem" = var.authority }, var.tasks_use_role ? {
     "tasks-use-role" = "Tasks of this machine may ask for its metadata.\n"
   } : {})
   multi_node = var.gangs || var.placement_group || var.efa

@@ -55,6 +55,12 @@ variable "spot" {
   description = "Whether all machines are spot instances. The grid starts each by a call that knows no mixture."
 }
 
+variable "gpus" {
+  type        = map(number)
+  default     = {}
+  description = "The number of NVIDIA GPUs, by instance type. A worker that finds fewer reports a fault."
+}
+
 variable "plain_group" {
   type        = bool
   default     = false

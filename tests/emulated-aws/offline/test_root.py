@@ -123,6 +123,8 @@ def check_boot(templates, home):
         assert ("install-python.sh" in script(template)) == (told[name]["role"] == "worker")
     assert told["lab-c1"]["config"]["declared_pools"] == "ssm:/lab/pools" and "aws_role" not in told["lab-c1"]["config"]
     assert told["lab-cpu"]["scratch"]["tags"] == {"millgrid:pool": "lab/cpu"}
+    assert json.loads(told["lab-gpu"]["files"]["gpus.json"]) == {"g5.xlarge": 1}
+    assert "gpus.json" not in told["lab-cpu"]["files"]
     assert told["lab-gpu"]["config"]["ecr_repositories"] == [
         f"123456789012.dkr.ecr.{REGION}.amazonaws.com/tools/*=queue:ml"
     ]

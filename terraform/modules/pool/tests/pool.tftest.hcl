@@ -119,6 +119,19 @@ run "efa_and_a_placement_group_keep_to_one_zone" {
   }
 }
 
+run "gpus_are_counted_in_a_file_that_older_images_ignore" {
+  command = plan
+
+  variables {
+    gpus = { "g4dn.12xlarge" = 4 }
+  }
+
+  assert {
+    condition     = jsondecode(local.files["gpus.json"])["g4dn.12xlarge"] == 4 && !strcontains(local.toml, "expected_gpus")
+    error_message = "The machine's own millgrid-machine knows whether its worker has the key."
+  }
+}
+
 run "all_machines_are_of_one_kind" {
   command = plan
 
