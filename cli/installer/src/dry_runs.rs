@@ -22,18 +22,33 @@ use aws_sdk_ec2::{
 use cli_base::failure::Failure;
 use millgrid_aws::denial;
 
-use super::{account::Account, console::Console, obstacles::Obstacles, restrictions::BLOCKED};
+use super::{
+    account::Account,
+    console::Console,
+    facts::Facts,
+    obstacles::{self, Obstacles, Refusals},
+    restrictions::BLOCKED,
+    state::Phase,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 const IMAGE: &str = "resolve:ssm:/aws/service/ami-amazon-linux-latest/al2023-ami-kernel-6.1-x86_64";
 /// A dry run doesn't need its launch template to exist.
 const LAUNCH_TEMPLATE: &str = "lt-0123456789abcdef0";
+/// The code for a request without a subnet, in a region without a default VPC. It says nothing about the policies.
+const NO_DEFAULT_VPC: &str = "VPCIdNotSpecified";
 
 /// An error of EC2. A dry run that would have succeeded has the code `DryRunOperation`.
 struct Ec2Error {
     code: String,
     /// The message, on one line.
     message: String,
+}
+
+/// EC2's answers to the dry runs of an instance in each market.
+struct InstanceAnswers {
+    on_demand: Option<Ec2Error>,
+    spot: Option<Ec2Error>,
 }
 
 /// Fails if a policy denies the whole region, as it does when even the zones can't be listed.
@@ -57,21 +72,14 @@ pub async fn check_region(account: &Account) -> Result<(), Failure> {
 /// Dry-runs Fleet and Spot. Fails if the account can't launch anything.
 pub async fn find_obstacles(account: &Account, console: Console) -> Result<Obstacles, Failure> {
     let ec2 = Client::new(&account.config);
-    let spot_market = InstanceMarketOptionsRequest::builder()
-        .market_type(MarketType::Spot)
-        .build();
-
-    let (fleet, on_demand, spot) = tokio::join!(
+    let (fleet, instances) = tokio::join!(
         error_of(dry_fleet(&ec2).send()),
-        error_of(dry_instance(&ec2).send()),
-        error_of(
-            dry_instance(&ec2)
-                .instance_market_options(spot_market)
-                .send()
-        ),
+        Box::pin(InstanceAnswers::ask(&ec2)),
     );
 
-    let mut errors = [&on_demand, &spot, &fleet].into_iter().flatten();
+    let mut errors = [&instances.on_demand, &instances.spot, &fleet]
+        .into_iter()
+        .flatten();
     if let Some(blocked) = errors.find(|error| BLOCKED.is_in(&error.message)) {
         let message = format!("AWS launches no instance: {}", blocked.message);
         return Err(
@@ -80,19 +88,88 @@ pub async fn find_obstacles(account: &Account, console: Console) -> Result<Obsta
     }
 
     // The policy may object to something else in the request, such as its type or a missing tag.
-    let denies_any_instance = is_denied(on_demand.as_ref());
-    if denies_any_instance {
+    if is_denied(instances.on_demand.as_ref()) {
         console.warn(
             "a service control policy denies the dry run of a t3.micro without tags; unless it allows the grid's machines, \
              the grid will bill and run nothing",
         );
     }
 
-    let denies_spot = is_denied(spot.as_ref()) && !denies_any_instance;
+    if instances.need_subnet() {
+        console.warn(
+            "can't tell whether a service control policy denies instances or Spot, since the dry run found no subnet in \
+             this region; the test job will show it",
+        );
+    }
+
+    let denies_spot = instances.deny_only_spot();
     Ok(Obstacles {
         fleet: fleet.as_ref().and_then(fleet_obstacle),
         spot: denies_spot.then(|| "a service control policy denies Spot instances".to_owned()),
     })
+}
+
+/// The obstacles that failed launches reveal, in a grid that was in this phase. A policy's denial of an instance doesn't say
+/// what it objects to, so dry runs must show that it is Spot.
+pub async fn explain_refusals(
+    account: &Account,
+    refusals: &Refusals,
+    facts: &Facts,
+    phase: Phase,
+) -> Obstacles {
+    let is_ambiguous = refusals
+        .values()
+        .any(|reason| obstacles::denies_instance(reason));
+    let denies_only_spot = is_ambiguous && {
+        let ec2 = Client::new(&account.config);
+        Box::pin(InstanceAnswers::ask(&ec2)).await.deny_only_spot()
+    };
+
+    Obstacles::of_refusals(refusals, facts, phase, denies_only_spot)
+}
+
+impl InstanceAnswers {
+    /// Asks in the default VPC, or else in any subnet.
+    async fn ask(ec2: &Client) -> Self {
+        let answers = Self::ask_in(ec2, None).await;
+        if !answers.need_subnet() {
+            return answers;
+        }
+
+        match any_subnet(ec2).await {
+            Some(subnet) => Self::ask_in(ec2, Some(subnet)).await,
+            None => answers,
+        }
+    }
+
+    async fn ask_in(ec2: &Client, subnet: Option<String>) -> Self {
+        let spot_market = InstanceMarketOptionsRequest::builder()
+            .market_type(MarketType::Spot)
+            .build();
+        let on_demand = dry_instance(ec2).set_subnet_id(subnet);
+        let spot = on_demand.clone().instance_market_options(spot_market);
+
+        let (on_demand, spot) = tokio::join!(
+            error_of(Box::pin(on_demand.send())),
+            error_of(Box::pin(spot.send())),
+        );
+        Self { on_demand, spot }
+    }
+
+    fn need_subnet(&self) -> bool {
+        let mut errors = [&self.on_demand, &self.spot].into_iter().flatten();
+        errors.any(|error| error.code == NO_DEFAULT_VPC)
+    }
+
+    fn deny_only_spot(&self) -> bool {
+        is_denied(self.spot.as_ref()) && !is_denied(self.on_demand.as_ref())
+    }
+}
+
+async fn any_subnet(ec2: &Client) -> Option<String> {
+    let request = Box::pin(ec2.describe_subnets().send());
+    let found = tokio::time::timeout(TIMEOUT, request).await.ok()?.ok()?;
+    found.subnets?.into_iter().next()?.subnet_id
 }
 
 /// An instance with the settings that policies commonly require, and that a grid's machines have.

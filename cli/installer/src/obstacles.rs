@@ -10,8 +10,10 @@ use super::{
     state::Phase,
 };
 
-/// The actions that a policy against Spot denies.
-const SPOT_ACTIONS: [&str; 2] = ["ec2:RunInstances", "ec2:RequestSpotInstances"];
+/// An action that only Spot needs.
+const SPOT_ACTION: &str = "ec2:RequestSpotInstances";
+/// The action that a policy denies for Spot, and also for a missing tag or a forbidden type.
+const INSTANCE_ACTION: &str = "ec2:RunInstances";
 
 /// By pool: the reason for which AWS has refused to launch its machines.
 pub type Refusals = BTreeMap<String, String>;
@@ -26,8 +28,14 @@ pub struct Obstacles {
 }
 
 impl Obstacles {
-    /// The obstacles that failed launches reveal, in a grid that was in this phase.
-    pub fn of_refusals(refusals: &Refusals, facts: &Facts, phase: Phase) -> Self {
+    /// The obstacles that failed launches reveal, in a grid that was in this phase. `denies_only_spot` is whether dry runs
+    /// have shown a policy that denies Spot instances and not the others.
+    pub fn of_refusals(
+        refusals: &Refusals,
+        facts: &Facts,
+        phase: Phase,
+        denies_only_spot: bool,
+    ) -> Self {
         let mut obstacles = Self::default();
         for (name, reason) in refusals {
             let Some(pool) = facts.pools.get(name).filter(|pool| !pool.is_on_ecs()) else {
@@ -36,8 +44,8 @@ impl Obstacles {
 
             // A running grid may only have used up its quota for the moment.
             let lacks_quota = SPOT_QUOTA.is_in(reason) && !phase.is_live();
-            let is_denied = denial::is_by_organization(reason)
-                && SPOT_ACTIONS.iter().any(|action| reason.contains(action));
+            let is_denied =
+                denies(reason, SPOT_ACTION) || (denies_instance(reason) && denies_only_spot);
             if NO_FLEET.is_in(reason) {
                 obstacles.fleet = Some(reason.clone());
             } else if pool.spot && (lacks_quota || is_denied) {
@@ -61,25 +69,37 @@ impl Obstacles {
     }
 }
 
+/// Whether a policy of the organization has denied an instance, for whatever property of it.
+pub fn denies_instance(reason: &str) -> bool {
+    denies(reason, INSTANCE_ACTION)
+}
+
+fn denies(reason: &str, action: &str) -> bool {
+    denial::is_by_organization(reason) && reason.contains(action)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn obstacles(reason: &str, phase: Phase) -> Obstacles {
         let refusals = Refusals::from([("cpu".to_owned(), reason.to_owned())]);
-        Obstacles::of_refusals(&refusals, &Facts::example(), phase)
+        Obstacles::of_refusals(&refusals, &Facts::example(), phase, false)
     }
 
     #[test]
     fn only_a_refusal_of_fleet_or_spot_is_an_obstacle() {
-        let by_policy = "ec2:RunInstances with an explicit deny in a service control policy";
+        let by_policy = "with an explicit deny in a service control policy";
+        let no_spot = format!("{SPOT_ACTION} {by_policy}");
+        let no_instance = format!("{INSTANCE_ACTION} {by_policy}");
 
         assert!(
             obstacles("MaxFleetCountExceeded", Phase::Running)
                 .fleet
                 .is_some()
         );
-        assert!(obstacles(by_policy, Phase::Running).spot.is_some());
+        assert!(obstacles(&no_spot, Phase::Running).spot.is_some());
+        assert!(obstacles(&no_instance, Phase::Running).is_empty());
         assert!(obstacles("VcpuLimitExceeded", Phase::Creating).is_empty());
     }
 

@@ -191,7 +191,8 @@ impl Up<'_> {
     async fn test(&self, grid: &mut Deployed, phase: Phase) -> Result<TestJob, Failure> {
         let console = self.invocation.console;
         let job = self.run_test_job(grid).await?;
-        let obstacles = Obstacles::of_refusals(&job.refusals, &grid.facts, phase);
+        let obstacles =
+            dry_runs::explain_refusals(&self.account, &job.refusals, &grid.facts, phase).await;
         if job.problem.is_none() || obstacles.is_empty() {
             return Ok(job);
         }

@@ -57,8 +57,8 @@ fn a_policy_against_fleet_gets_plain_groups_unless_the_user_objects() {
     assert_eq!(plan["plain_groups"], false);
 }
 
-#[test]
-fn a_running_grid_switches_after_a_refused_launch() {
+/// A laptop whose grid runs, with a Spot pool.
+fn with_running_grid() -> Laptop {
     let laptop = Laptop::new();
     laptop.up(&format!("--yes {SPOT_POOL}")).exits(1);
     let record = laptop.state().join("grid.json");
@@ -66,15 +66,54 @@ fn a_running_grid_switches_after_a_refused_launch() {
         .unwrap()
         .replace("creating", "running");
     fs::write(&record, running).unwrap();
+    laptop
+}
+
+fn fail_last_launch(laptop: &Laptop, reason: &str) {
+    let activity = format!(
+        "<Activities><member><StatusCode>Failed</StatusCode><StartTime>2999-01-01T00:00:00Z</StartTime>\
+         <StatusMessage>{reason}</StatusMessage></member></Activities>"
+    );
+    let action = "DescribeScalingActivities";
+    laptop.answer(action, super::query_response(action, &activity));
+}
+
+#[test]
+fn a_running_grid_gives_up_spot_only_if_a_dry_run_shows_that_the_policy_is_about_it() {
+    let laptop = with_running_grid();
+    let plan = || laptop.aws(&format!("up lab {PLAN}")).ok().json();
+
+    let denial = "ec2:RunInstances with an explicit deny in a service control policy";
+    fail_last_launch(&laptop, denial);
+    assert_eq!(plan()["pools"]["cpu"]["spot"], true);
+
+    laptop.answer("MarketType=spot", denied_by_policy("RunInstances"));
+    assert_eq!(plan()["pools"]["cpu"]["spot"], false);
+}
+
+#[test]
+fn without_a_default_vpc_the_dry_run_names_a_subnet_or_admits_that_it_cannot_tell() {
+    let laptop = Laptop::new();
+    let no_vpc = ec2_error("VPCIdNotSpecified", "No default VPC for this user");
+    laptop.answer("SubnetId=subnet-1", denied_by_policy("RunInstances"));
+    laptop.answer("Action=RunInstances", no_vpc);
+    laptop.up(PLAN).ok().complains(&["found no subnet"]);
+
+    let subnets = "<DescribeSubnetsResponse><subnetSet><item><subnetId>subnet-1</subnetId></item></subnetSet>\
+                   </DescribeSubnetsResponse>";
+    laptop.answer("Action=DescribeSubnets", subnets);
+    laptop.up(PLAN).ok().complains(&["denies the dry run"]);
+}
+
+#[test]
+fn a_running_grid_switches_after_a_refused_launch() {
+    let laptop = with_running_grid();
     assert_eq!(
         laptop.aws(&format!("up lab {PLAN}")).ok().json()["plain_groups"],
         false
     );
 
-    let activity = "<Activities><member><StatusCode>Failed</StatusCode><StartTime>2999-01-01T00:00:00Z</StartTime>\
-                    <StatusMessage>quota for maximum Fleet Requests</StatusMessage></member></Activities>";
-    let action = "DescribeScalingActivities";
-    laptop.answer(action, super::query_response(action, activity));
+    fail_last_launch(&laptop, "quota for maximum Fleet Requests");
     assert_eq!(
         laptop.aws(&format!("up lab {PLAN}")).ok().json()["plain_groups"],
         true

@@ -80,7 +80,7 @@ impl Planner<'_> {
                 refusals.insert(name.clone(), reason);
             }
         }
-        Obstacles::of_refusals(&refusals, facts, old.phase)
+        dry_runs::explain_refusals(self.account, &refusals, facts, old.phase).await
     }
 
     fn avoid_fleet(&self, settings: &mut Settings, reason: &str) {
