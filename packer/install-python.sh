@@ -7,11 +7,20 @@ PATH=/usr/local/bin:$PATH
 unpacked=$(mktemp --directory)
 trap 'rm --recursive --force "$unpacked"' EXIT
 
+install_uv() {
+  dnf --quiet --assumeyes install python3-pip &&
+    timeout 60 python3 -m pip install --quiet --no-cache-dir --only-binary :all: --require-hashes --target "$unpacked" \
+      --requirement "$(dirname "$0")/requirements.txt" &&
+    install --mode 755 "$unpacked"/bin/uv* /usr/local/bin
+}
+
+# uv comes first, because a machine's boot limits this script's time. Without PyPI, Amazon's Pythons are still installed.
+has_uv=true
+install_uv || has_uv=false
+
 packages=("${@/#/python}")
-dnf --quiet --assumeyes --setopt=strict=0 install bzip2 python3-pip "${packages[@]}" "${packages[@]/%/-devel}"
-python3 -m pip install --quiet --no-cache-dir --only-binary :all: --require-hashes --target "$unpacked" \
-  --requirement "$(dirname "$0")/requirements.txt"
-install --mode 755 "$unpacked"/bin/uv* /usr/local/bin
+dnf --quiet --assumeyes --setopt=strict=0 install bzip2 "${packages[@]}" "${packages[@]/%/-devel}"
+$has_uv || exit 1
 
 missing=()
 for version in "$@"; do

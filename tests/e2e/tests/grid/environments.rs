@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use e2e::{CommandLine, Grid, Options, Test};
+use e2e::{CommandLine, Grid, Options, Running, Test};
 use test_needs::Need;
 
 use crate::access::User;
@@ -185,4 +185,25 @@ fn again(grid: &Test) -> String {
     grid.shell(&format!("{submit} && millgrid logs last"))
         .ok()
         .stdout
+}
+
+#[test]
+fn a_missing_tool_is_the_workers_fault_and_is_tried_a_few_times() {
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
+    grid.dev("down", &[]).ok();
+    let mut dev = grid.command(["dev", "--detach", "--state"]);
+    Running::start(dev.arg(grid.state()).env("PATH", "/nowhere"))
+        .output()
+        .ok();
+
+    fs::write(grid.file("requirements.txt"), "").unwrap();
+    grid.shell("millgrid run --env PATH=/nowhere --requirements requirements.txt -- true")
+        .exits(125)
+        .complains(&["uv is not installed on this worker"]);
+
+    let id = grid.json(&["show", "last"])["id"].as_u64().unwrap();
+    assert_eq!(grid.task(id)["attempt_list"].as_array().unwrap().len(), 4);
 }

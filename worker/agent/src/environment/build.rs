@@ -50,6 +50,9 @@ const CA_BUNDLES: [&str; 2] = [
 const MEMORY_MIB: u64 = 2_048;
 /// The end of the output that is kept of a failed build. It must be a log that is short enough for a bundle.
 const OUTPUT_BYTES: u64 = 32 << 10;
+/// The attempt from which a missing tool ends a task. If no worker has it, the user learns that in seconds, and not after the
+/// minutes of back-off that all retries of a worker's fault take.
+const MAX_ATTEMPTS_WITHOUT_TOOL: u32 = 4;
 
 /// A process of a build, which the agent's loop hands to the keeper. It is stopped when the receiver of `done` is dropped.
 #[derive(Debug)]
@@ -294,11 +297,21 @@ impl<'a> Build<'a> {
                 "the client's version of Python is not on this worker, nor is uv, which could get it".to_owned()
             }
             (true, Some(_)) => format!("the worker's {tool} doesn't run here; install {tool} in the job's image"),
-            (true, None) => {
-                format!("{tool} is not installed on this worker; put it on the worker's PATH, or into the job's image")
-            }
+            (true, None) => return Err(self.missing(tool).into()),
         };
         Err(BuildError::of_job(summary))
+    }
+
+    /// The worker's failure to have a tool. Another worker may have it.
+    fn missing(&self, tool: &str) -> AttemptError {
+        AttemptError {
+            cause: Cause::StageIn,
+            detail: format!(
+                "can't build the Python environment: {tool} is not installed on this worker; put it on the worker's PATH, \
+                 or into the job's image"
+            ),
+            retryable: self.request.task.key.attempt < MAX_ATTEMPTS_WITHOUT_TOOL,
+        }
     }
 
     /// Runs commands of a tool, each with `program` in place of its own if that is given. False: one can't be started.
