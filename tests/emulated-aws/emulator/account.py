@@ -10,7 +10,7 @@ from pathlib import Path
 
 import trustme
 
-from . import HERE, OPERATOR, Values, container, provider
+from . import HERE, OPERATOR, Values, container, gpus, provider
 from .cloud import Cloud
 from .ecs import Task
 from .hardware import PROGRAMS, Hardware, Machine
@@ -69,7 +69,8 @@ class Account(Cloud):
 
     def _boot(self, instance: Instance) -> None:
         self._export_file_systems(instance.zone)
-        instance.machine = Machine(self.hardware, f"{instance.group}-{instance.id}", instance.address, instance.image)
+        name = f"{instance.group}-{instance.id}"
+        instance.machine = Machine(self.hardware, name, instance.address, instance.image, gpus.of_type(instance.type))
         instance.on_attach = instance.machine.attach
 
     def _start_task(self, task: Task) -> None:

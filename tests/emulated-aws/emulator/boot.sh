@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Boots systemd in new namespaces, on an overlay of the image's layers. Usage: boot.sh FOLDER LAYERS LOG EFS
 set -euo pipefail
-cd "$1"; mkdir written work root
+cd "$1"; mkdir -p written work root
 mount -t overlay overlay -o "lowerdir=$2,upperdir=written,workdir=work" root
 mount -t proc proc root/proc
 # Settings of the kernel are the real machine's.
 mount --bind -o ro root/proc/sys root/proc/sys
+[ ! -d driver ] || mount --bind driver root/proc/driver
 mount -t sysfs -o ro sysfs root/sys
 mount -t cgroup2 cgroup2 root/sys/fs/cgroup
 mount --bind block root/sys/block; mount --bind dev root/dev

@@ -10,9 +10,10 @@ import shutil
 import signal
 import stat
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
-from . import HERE, IMAGE, REPOSITORY, Values
+from . import HERE, IMAGE, REPOSITORY, Values, gpus
 from .shell import Failed, run
 
 METADATA, RESOLVER = "169.254.169.254", "169.254.169.253"
@@ -105,13 +106,17 @@ class Hardware:
 class Machine:
     """A running machine, whose first process is systemd."""
 
-    def __init__(self, hardware: Hardware, name: str, address: str, image: str) -> None:
+    def __init__(self, hardware: Hardware, name: str, address: str, image: str, cards: Sequence[str] = ()) -> None:
+        """A machine with `cards` also has an instance store that isn't blank, as under the Deep Learning AMI."""
         self._hardware, self._name, self._link = hardware, name, "v" + name[-12:]
         self._folder, cgroup, log = hardware.memory / name, hardware.cgroup / name, hardware.logs / f"{name}.log"
         #: What it has printed since its boot.
         self.log = log
         for folder in [self._folder / "block", self._folder / "dev", cgroup]:
             folder.mkdir(parents=True)
+        if cards:
+            gpus.install(self._folder, cards)
+            self._add_used_instance_store()
         # The hardware address goes with the IP address, as that of a network interface of EC2 does.
         mac = "02:00:" + ipaddress.ip_address(address).packed.hex(":")
         run("ip", "netns", "add", name)
@@ -134,11 +139,21 @@ class Machine:
 
     def attach(self, volume: str) -> None:
         """Shows a volume as the NVMe driver does."""
+        self._plug_in(volume, "serial", volume.replace("-", ""))
+
+    def _add_used_instance_store(self) -> None:
+        device = self._plug_in(f"store-{self._name}", "model", "Amazon EC2 NVMe Instance Storage")
+        with open(device, "r+b") as store:
+            store.seek(512)
+            store.write(b"LABELONE")
+
+    def _plug_in(self, disk: str, fact: str, value: str) -> Path:
         name = f"nvme{len(list((self._folder / 'block').iterdir())) + 1}n1"
-        os.mknod(self._folder / "dev" / name, stat.S_IFBLK | 0o600, self._hardware.disk(volume))
+        os.mknod(self._folder / "dev" / name, stat.S_IFBLK | 0o600, self._hardware.disk(disk))
         facts = self._folder / "block" / name / "device"
         facts.mkdir(parents=True)
-        (facts / "serial").write_text(volume.replace("-", ""))
+        (facts / fact).write_text(value)
+        return self._folder / "dev" / name
 
     def connect(self, connected: bool) -> None:
         """Cuts its cable, or mends it. The machine sees only that its packets are lost."""

@@ -49,6 +49,7 @@ class Story:
 
     def create(self):
         self.account.quotas.set_defaults()
+        self.account.quotas.values["L-DB2E81BA"] = 8
         s3 = self.account.client("s3")
         s3.create_bucket(Bucket="my-data", CreateBucketConfiguration={"LocationConstraint": REGION})
         s3.put_object(Bucket="my-data", Key="note", Body=b"before\n")
@@ -68,6 +69,15 @@ class Story:
         assert job["cost"] > 0 and job["currency"] == "USD"
         (token,) = re.findall(r"mg1\.\S+", run("millgrid", "token", "create", "--role", "submitter", "--name", "bob"))
         self.elsewhere("login", "--token", token)
+        self.use_gpu()
+
+    def use_gpu(self):
+        script = "echo cards=$CUDA_VISIBLE_DEVICES; ls /dev/nvidia0"
+        printed = run("millgrid", "run", "--gpus", "1", "--total-time", "10m", "--", "sh", "-ec", script)
+        assert printed.split() == ["cards=0", "/dev/nvidia0"]
+        (instance,) = self.account.groups.of("lab-gpu")
+        assert "expected_gpus = 1" in instance.machine.run("cat /etc/millgrid/worker.toml")
+        assert instance.machine.run("findmnt --noheadings --output FSTYPE /var/lib/millgrid-worker").strip() == "xfs"
 
     def inspect(self):
         assert "small: no failover" in self.laptop.terminal.follow("aws status")
