@@ -5,6 +5,7 @@ mod coordinators;
 mod ec2;
 mod evidence;
 mod findings;
+mod gpus;
 mod jobs;
 mod leftovers;
 mod machines;

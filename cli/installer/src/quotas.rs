@@ -281,6 +281,22 @@ pub async fn allows(account: &Account, instance_type: &str, spot: bool, vcpus: u
         .is_ok_and(|quota| quota.value() >= Some(f64::from(vcpus)))
 }
 
+/// Like [`allows`], but the account's running instances must leave room for these vCPUs, if their usage can be read.
+pub async fn has_room(account: &Account, instance_type: &str, spot: bool, vcpus: u32) -> bool {
+    let Some(need) = QuotaDemand::of_type(instance_type, spot) else {
+        return false;
+    };
+    let Ok(quota) = read_quota(account, &need).await else {
+        return false;
+    };
+
+    let used = match quota.usage_metric() {
+        Some(metric) => read_usage(account, metric).await.unwrap_or(0),
+        None => 0,
+    };
+    quota.value() >= Some(f64::from(used.saturating_add(vcpus)))
+}
+
 /// The vCPUs that the account uses of its quota for standard On-Demand instances.
 pub async fn standard_vcpus_in_use(account: &Account) -> Result<u32, Failure> {
     let need = QuotaDemand::of_type("t3.medium", false).expect("the family `t` has a quota");

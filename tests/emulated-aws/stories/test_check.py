@@ -13,7 +13,7 @@ from emulator.shell import until
 
 pytestmark = pytest.mark.soak
 #: The emulator has no Amazon Linux, registry or CloudWatch agent.
-WARNINGS = {"platform", "image", "machine_logs"}
+WARNINGS = {"platform", "image", "gpu_image", "machine_logs"}
 OF_GRID = "up connection quorum volumes tunnel quota_usage metrics replacement down inventory leftovers"
 OF_EACH_POOL = (
     "declared prices launch launch_instances session versions scratch console task sandbox project credentials "
@@ -28,11 +28,12 @@ def test_a_new_grid_passes_three_faults_are_named_and_nothing_is_left(account, l
     contexts.parent.mkdir(parents=True, exist_ok=True)
     contexts.write_text(CONTEXTS)
     gate, is_waiting = install_gate(account)
+    account.quotas.values["L-DB2E81BA"] = 4
 
     new = laptop.start("aws", "check", "lab", "--new", "--disruptive", "--region", REGION, "--yes")
     laptop.wait_for(new, "the grid is up", lambda: "ok      up:" in laptop.output())
     gate.touch()
-    until("the deletion begins", lambda: is_waiting.exists() or new.poll() is not None, 1800)
+    until("the deletion begins", lambda: is_waiting.exists() or new.poll() is not None, 2400)
     assert "FAILED" not in laptop.output() and new.poll() is None, laptop.output()
     # The check of a task's credentials tries another owner's prefix.
     assert all(denial.startswith("lab-data: s3:") for denial in account.permissions.denied), account.permissions.denied
@@ -52,7 +53,8 @@ def test_a_new_grid_passes_three_faults_are_named_and_nothing_is_left(account, l
     assert report["passed"] and report["left"] == []
     assert {name for name, _ in with_outcome(report, "warning")} <= WARNINGS
     expected = {(name, None) for name in OF_GRID.split()} | {(name, "steady") for name in OF_ONE_POOL.split()}
-    expected |= {(name, pool) for name in OF_EACH_POOL.split() for pool in ["cpu", "steady"]}
+    expected |= {(name, pool) for name in OF_EACH_POOL.split() for pool in ["cpu", "steady", "gpu"]}
+    expected |= {("gpus", "gpu"), ("gpu_model", "gpu")}
     assert not expected - set(with_outcome(report, "passed"))
 
 
@@ -64,7 +66,7 @@ def check_refused_launch_and_failed_boot(account):
     iam.put_role_policy(RoleName=role, PolicyName="fault", PolicyDocument=policy)
     account.restrictions.denies_spot = True
 
-    failed = failed_checks(account, {}, "--timeout", "60s")
+    failed = failed_checks(account, {}, "--pool", "cpu", "--pool", "steady", "--timeout", "60s")
     iam.delete_role_policy(RoleName=role, PolicyName="fault")
     account.restrictions.denies_spot = False
 

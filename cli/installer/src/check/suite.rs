@@ -7,7 +7,7 @@ use super::{
     coordinators,
     evidence::Evidence,
     findings::{Check, Finding},
-    jobs,
+    gpus, jobs,
     leftovers::Leftovers,
     machines, monitoring,
     pool_selection::{ChosenPool, PoolSelection},
@@ -215,8 +215,14 @@ impl<'a> Suite<'a> {
         self.check(weigh("credentials", claim), work).await;
 
         if pool.has_gpus() {
-            let check = Check::vital("gpus", "a task sees exactly its GPU, also in an image");
-            self.check(check, tasks::gpus(subject, pool)).await;
+            let check = Check::vital("gpus", "CUDA gives each task exactly its own GPU");
+            self.check(check, gpus::on_machine(subject, pool, worker))
+                .await;
+
+            let check =
+                Check::optional("gpu_image", "CUDA works in an image from a public registry");
+            self.check(check, gpus::in_image(subject, pool, worker))
+                .await;
 
             let check = Check::vital("gpu_model", "the GPU is the one that the pool expects");
             self.check(check, monitoring::gpu_model(subject, pool, worker))

@@ -50,7 +50,6 @@ const PLATFORM_SCRIPT: &str = r#"
     test "$(getconf GNU_LIBC_VERSION)" = "glibc 2.34"
     uv --version
     for minor in 10 11 12 13 14; do python3.$minor -c 'import ssl'; done"#;
-const GPU_SCRIPT: &str = r#"test "$(nvidia-smi -L | grep -c ^GPU)" = 1"#;
 
 /// Runs a task that writes to its scratch space and prints the run's name. Returns the job's ID.
 pub async fn plain(subject: &Subject, pool: &ChosenPool) -> Verdict<u64> {
@@ -212,13 +211,6 @@ pub async fn image(subject: &Subject, pool: &ChosenPool, worker: &Worker) -> Ver
 /// Looks at the operating system and its versions of Python.
 pub async fn platform(subject: &Subject, pool: &ChosenPool) -> Verdict {
     let arguments = ["--", "sh", "-exc", PLATFORM_SCRIPT];
-    jobs::run(subject, &pool.name, &arguments).await.map(drop)
-}
-
-/// Counts the GPUs that a task sees, on the machine and in an image.
-pub async fn gpus(subject: &Subject, pool: &ChosenPool) -> Verdict {
-    let arguments = [IMAGE, "--gpus", "1", "--", "sh", "-exc", GPU_SCRIPT];
-    jobs::run(subject, &pool.name, &arguments[1..]).await?;
     jobs::run(subject, &pool.name, &arguments).await.map(drop)
 }
 

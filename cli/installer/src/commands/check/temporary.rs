@@ -48,7 +48,7 @@ async fn confirm_and_run(args: &Args, invocation: &Invocation) -> Result<Report,
             state.name, account.id
         ),
         "It should take about an hour and cost less than $1: 7 cents an hour for the grid, and about 10 cents an hour for \
-         each of up to three workers."
+         each of up to three workers. If your quota allows a GPU, its machine adds about 25 cents."
             .to_owned(),
         "The grid is also deleted after a failure or Ctrl-C. Keep this machine running until then.".to_owned(),
     ]);

@@ -369,7 +369,8 @@ impl Args {
     }
 }
 
-/// Gives a temporary grid a Spot pool and an On-Demand one, with machines of 2 vCPUs that its account's plan allows.
+/// Gives a temporary grid a Spot pool and an On-Demand one, with machines of 2 vCPUs that its account's plan allows, and
+/// a GPU pool if it can launch one.
 async fn choose_temporary_machines(settings: &mut Settings, account: &Account) {
     let smallest = DEFAULT_POOLS.iter().min_by_key(|shape| shape.cpus);
     let smallest = smallest.expect("there are default pools");
@@ -379,7 +380,8 @@ async fn choose_temporary_machines(settings: &mut Settings, account: &Account) {
         ..Pool::default().with_shape(smallest, settings.architecture)
     };
 
-    if restrictions::has_free_plan(account).await {
+    let has_free_plan = restrictions::has_free_plan(account).await;
+    if has_free_plan {
         let (coordinator_type, worker_type) = match settings.architecture {
             Architecture::Amd64 => ("t3.small", "m7i-flex.large"),
             Architecture::Arm64 => ("t4g.small", "t4g.small"),
@@ -393,6 +395,32 @@ async fn choose_temporary_machines(settings: &mut Settings, account: &Account) {
         ..steady.clone()
     };
     settings.pools = BTreeMap::from([("cpu".to_owned(), cpu), ("steady".to_owned(), steady)]);
+
+    // The default GPU types are x86-64.
+    if settings.architecture == Architecture::Amd64
+        && !has_free_plan
+        && let Some(pool) = temporary_gpu_pool(account).await
+    {
+        settings.pools.insert("gpu".to_owned(), pool);
+    }
+}
+
+/// One machine of the smallest default GPU pool, if a quota has room. On-Demand comes first, since Spot often lacks GPUs.
+async fn temporary_gpu_pool(account: &Account) -> Option<Pool> {
+    let with_gpus = DEFAULT_POOLS.iter().filter(|shape| shape.gpus > 0);
+    let shape = with_gpus.min_by_key(|shape| shape.cpus)?;
+
+    for spot in [false, true] {
+        if quotas::has_room(account, shape.instance_types[0], spot, shape.cpus).await {
+            return Some(Pool {
+                spot,
+                max_size: 1,
+                if_offered: true,
+                ..Pool::default().with_shape(shape, Architecture::Amd64)
+            });
+        }
+    }
+    None
 }
 
 async fn default_pools(
