@@ -196,7 +196,7 @@ impl Hints {
 
     /// The hints that a session lacks for its slots of a job's current revision; `None` if it lacks none.
     fn shortfall(&self, state: &State, session: u64, job_id: u64, job: &Job) -> Option<Shortfall> {
-        if !state.sessions.get(&session)?.accepts() {
+        if !may_get_task(state.sessions.get(&session)?, job) {
             return None;
         }
 
@@ -313,7 +313,7 @@ impl Hint {
             .next()
             .is_some();
         let is_recent = state.time_ms < self.made_ms + UNUSED_LIFE_MS;
-        let may_get_it = session.accepts() && (has_task_of_job || is_recent);
+        let may_get_it = may_get_task(session, job) && (has_task_of_job || is_recent);
 
         is_queued && is_unchanged && may_get_it && may_have_hints(state, job)
     }
@@ -348,6 +348,11 @@ impl State {
             Some((key, record.lease()?))
         })
     }
+}
+
+fn may_get_task(session: &Session, job: &Job) -> bool {
+    let unmet = job.settings.requirements.unmet(&session.descriptor);
+    session.accepts() && unmet.is_none()
 }
 
 /// Whether a job's queued tasks wait only for capacity, or for a place under a limit.

@@ -190,6 +190,10 @@ impl Oracle {
         }
     }
 
+    pub(crate) fn was_started(&self, key: Key) -> bool {
+        self.truths.contains_key(&key)
+    }
+
     /// The total number of a task's starts.
     pub(crate) fn starts(&self, job: u64, ordinal: u32) -> usize {
         let low = Key {

@@ -25,6 +25,8 @@ use worker_keeper::remove_tree;
 
 use crate::{files, isolation::task_user};
 
+/// How the name of a prefetch's directory begins.
+pub const PREFETCH: &str = "0.";
 /// The working directory, inside an attempt's directory.
 pub const WORK: &str = "work";
 /// Spool of standard output.
@@ -308,7 +310,11 @@ fn refresh(spares: &Mutex<Vec<Spare>>) -> io::Result<()> {
 }
 
 fn sweep(directory: &Path, spares: &Mutex<Vec<Spare>>) -> io::Result<()> {
-    let is_wanted = lock(spares).len() < SPARES;
+    // A thread of a prefetch that was broken off may still write to its directory.
+    let name = directory.file_name().unwrap_or_default();
+    let is_prefetch = name.as_encoded_bytes().starts_with(PREFETCH.as_bytes());
+
+    let is_wanted = !is_prefetch && lock(spares).len() < SPARES;
     if is_wanted && let Ok(Some(spare)) = clean(directory) {
         lock(spares).push(spare);
         return Ok(());

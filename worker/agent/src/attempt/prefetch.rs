@@ -8,12 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use proto::v1::{Input, JobSpec};
 use tokio::task::JoinHandle;
 use worker_core::{AttemptError, Key, Task};
 
 use crate::{
     attempt::{
-        cleanup::{Sweeper, WORK},
+        cleanup::{PREFETCH, Sweeper, WORK},
         fill::{Fill, Sources},
         job_outputs,
         launch::Plan,
@@ -41,8 +42,8 @@ pub struct PrefetchDirectory {
 #[derive(Debug)]
 pub struct Prefetched {
     project: ProjectFiles,
-    /// The task's inputs just before they were fetched.
-    versions: Versions,
+    /// The task's inputs while they were fetched; `None` if they changed meanwhile.
+    versions: Option<Versions>,
 }
 
 /// The facts about a task's inputs that must be current at its grant. Other changes go unnoticed for as long as a
@@ -51,7 +52,7 @@ pub struct Prefetched {
 struct Versions {
     /// The objects behind `job:` inputs, since the time of the grant decides whether a result is out of date.
     listed: Vec<ResolvedInput>,
-    /// Tables of rows, and for a job with `reuse` all objects, since its key must describe what the task reads.
+    /// Tables of rows, and all objects for a job that [needs current inputs](needs_current_inputs).
     contents: Vec<InputVersion>,
 }
 
@@ -74,8 +75,12 @@ pub async fn fetch(
     };
     make_directories(work).map_err(|error| system("make a directory", &error))?;
 
-    let versions = Versions::of(&fill).await?;
+    let before = Versions::of(&fill).await?;
     let project = fill.place_all(work, None).await?;
+
+    // The listings are made in the sibling's name, and it sees fewer results of a retried job once it has started.
+    let listed_after = Versions::list(&fill, fill.inputs().await?.remote).await?;
+    let versions = (listed_after == before.listed).then_some(before);
 
     // A first attempt has no checkpoint. Its restore only checks the worker's access, which takes a round trip.
     if let Some(checkpoint) = &plan.spec().checkpoint
@@ -126,7 +131,7 @@ impl Prefetch {
         drop(space);
 
         let prefetched = (&mut running.0).await.ok()??;
-        if Versions::of(fill).await.ok()? != prefetched.versions {
+        if prefetched.versions? != Versions::of(fill).await.ok()? {
             return None;
         }
 
@@ -138,7 +143,7 @@ impl Prefetch {
 impl PrefetchDirectory {
     /// Names the directory of this agent's prefetch with this number.
     pub fn new(tasks: &Path, number: u64, sweeper: Sweeper) -> Self {
-        let path = tasks.join(format!("0.{number}.1"));
+        let path = tasks.join(format!("{PREFETCH}{number}.1"));
         Self { path, sweeper }
     }
 
@@ -165,10 +170,9 @@ impl Versions {
         let inputs = fill.inputs().await?;
         let mut contents = inputs.versions();
 
-        let listed =
-            job_outputs::resolve(&sources.grid, &sources.stage, fill.caller, inputs.remote).await?;
+        let listed = Self::list(fill, inputs.remote).await?;
 
-        if fill.plan.spec().wants_reuse() {
+        if needs_current_inputs(fill.plan.spec()) {
             let stage = fill.owner_stage().await?;
             let grid_prefix = &sources.session_record.grid_prefix;
             let objects = stage.versions(listed.clone(), grid_prefix).await;
@@ -176,4 +180,14 @@ impl Versions {
         }
         Ok(Self { listed, contents })
     }
+
+    async fn list(fill: &Fill<'_>, inputs: Vec<Input>) -> Result<Vec<ResolvedInput>, AttemptError> {
+        let Sources { grid, stage, .. } = fill.sources;
+        job_outputs::resolve(grid, stage, fill.caller, inputs).await
+    }
+}
+
+/// The key of `reuse` must describe what a task reads, and tasks that run in turn may read what their predecessors wrote.
+fn needs_current_inputs(spec: &JobSpec) -> bool {
+    spec.wants_reuse() || spec.max_running == 1
 }

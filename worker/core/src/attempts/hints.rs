@@ -60,10 +60,10 @@ impl Hints {
         hint.is_some_and(|hint| hint.prefetch == Prefetch::Failed)
     }
 
-    pub(super) fn has_any_failed(&self) -> bool {
+    pub(super) fn has_failed_in(&self, job: u64) -> bool {
         self.0
-            .values()
-            .any(|hint| hint.prefetch == Prefetch::Failed)
+            .iter()
+            .any(|(key, hint)| key.job == job && hint.prefetch == Prefetch::Failed)
     }
 
     /// The jobs with a hint whose prefetch has not begun, each once.

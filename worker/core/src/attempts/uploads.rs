@@ -69,7 +69,7 @@ impl Attempt {
 impl Core {
     /// Frees the slots of uploads, unless the next task may need the disk space of their files.
     pub(crate) fn free_slots_of_uploads(&mut self) {
-        if self.uploads.in_slot.is_empty() || self.disks.is_tight || self.hints.has_any_failed() {
+        if self.uploads.in_slot.is_empty() || self.disks.is_tight {
             return;
         }
 
@@ -78,7 +78,9 @@ impl Core {
                 && let Some(exited) = attempt.exit_report()
             {
                 let resources = attempt.resources;
-                if !self.uploads.trailing_slots.fits(&resources) {
+                if self.hints.has_failed_in(key.job)
+                    || !self.uploads.trailing_slots.fits(&resources)
+                {
                     return;
                 }
                 self.free_slot_of_upload(key, &resources);
