@@ -67,7 +67,8 @@ class Storage:
             own = self._own_endpoint()
             style = "path" if own or any(os.environ.get(f"AWS_ENDPOINT_URL{end}") for end in ("", "_S3")) else "auto"
             options: dict[str, Any] = {"retries": {"mode": "standard", "max_attempts": 5}}
-            if style == "path" and "request_checksum_calculation" in Config.OPTION_DEFAULTS:
+            is_chosen = "AWS_REQUEST_CHECKSUM_CALCULATION" in os.environ
+            if style == "path" and not is_chosen and "request_checksum_calculation" in Config.OPTION_DEFAULTS:
                 # Garage returns the checksum of boto3's multipart uploads in a form that fails every later download.
                 # Without a checksum, the request's signature covers the body.
                 options["request_checksum_calculation"] = "when_required"

@@ -94,14 +94,15 @@ async fn on_workers(context: &Context, probe: &mut Probe<'_>) -> Option<Finding>
     Some(judge(names.zip(verdicts).collect(), ready_count))
 }
 
-/// A job that reads `sample` on this worker, and publishes it as `copy`.
+/// A job that reads `sample` on this worker, and publishes `copy`. That has two parts, for which a store may need more
+/// requests.
 fn copy_job(worker: &str, sample: &Location, copy: &Location) -> JobSpec {
     let url = copy.to_string();
     let (prefix, file) = url.rsplit_once('/').unwrap_or_default();
 
     JobSpec {
         name: "millgrid-doctor".to_owned(),
-        command: ["cp", "sample", file].map(str::to_owned).into(),
+        command: ["truncate", "-s", "9M", file].map(str::to_owned).into(),
         inputs: vec![Input {
             source: sample.to_string(),
             path: "sample".to_owned(),
@@ -193,7 +194,9 @@ async fn judge_unfinished(grid: &client::Grid, job_id: u64) -> Result<Verdict, c
         .flat_map(|progress| progress.staging);
 
     Ok(match reports.next() {
-        Some(report) => Verdict::Fails(report),
+        // The worker's trouble, if it has any, follows the duration.
+        Some(report) if report.contains(" s: ") => Verdict::Fails(report),
+        Some(report) => Verdict::Unknown(report),
         None => Verdict::Unknown(format!(
             "its job didn't run within {} s",
             JOB_TIMEOUT.as_secs()
@@ -238,7 +241,7 @@ fn judge(verdicts: Vec<(&str, Verdict)>, ready_count: usize) -> Finding {
         return Finding::wrong(NAME, detail, advice);
     }
     if let Some(detail) = summary(&unknown) {
-        let advice = "try again when the workers have room, with a role that may submit jobs";
+        let advice = "try again when the workers have room, with a role that may submit jobs and a prefix that they may use";
         return Finding::doubtful(NAME, format!("not checked on {detail}"), advice);
     }
     Finding::good(

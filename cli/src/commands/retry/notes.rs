@@ -81,7 +81,7 @@ pub fn limited_copies(job: &Job, context: &Context) {
         let gib = FAILED_BYTES >> 30;
         context.note(&format!(
             "outputs with a destination of your own are overwritten; up to {FAILED_FILES} files and {gib} GiB of each task \
-             are kept for a day"
+             are kept for a day, if your quota has room"
         ));
     }
 }

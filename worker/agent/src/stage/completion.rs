@@ -21,6 +21,8 @@ use super::{
     upload::{base64, completed_part},
 };
 
+const DAMAGED: &str = "its parts have changed since the upload";
+
 /// The codes by which stores refuse a completion for its parts or its checksum.
 const PART_ERRORS: [&str; 4] = [
     "InvalidPart",
@@ -78,12 +80,25 @@ impl Stage {
             return Err(error.failure);
         }
 
+        // AWS needs no parts' checksums, so it has found damage.
+        if self.is_on_aws() {
+            return Err(StageFailure::transient(&error.failure.detail, DAMAGED));
+        }
+
         // MinIO finds no checksum right for an empty object.
         if entry.size == 0 {
             let completion = self.request_completion(entry, None, parts_of(entry));
             return completion.await.map_err(|error| error.failure);
         }
         Box::pin(self.complete_as_listed(entry, labels, error.failure)).await
+    }
+
+    fn is_on_aws(&self) -> bool {
+        let variables = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"];
+        let has_variable = variables
+            .iter()
+            .any(|name| std::env::var_os(name).is_some());
+        self.inner.access.endpoint.is_none() && !has_variable
     }
 
     /// After a `refusal` of the parts, tells damaged ones from a store that needs their checksums.
@@ -108,8 +123,7 @@ impl Stage {
         };
 
         if !are_same_parts(entry, &listed) {
-            let what = "its parts have changed since the upload";
-            return Err(StageFailure::transient(&refusal.detail, what));
+            return Err(StageFailure::transient(&refusal.detail, DAMAGED));
         }
 
         let completion = self.request_completion(entry, Some(entry.checksum), listed);

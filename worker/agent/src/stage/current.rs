@@ -99,6 +99,12 @@ impl Stage {
                 }
                 Ok(_) | Err(Some(404)) => true,
                 // A 403 is either a deleted key, or a bucket that the worker may only write to.
+                Err(Some(403)) => {
+                    self.buckets()
+                        .await
+                        .lacks(&object.bucket, &object.key)
+                        .await
+                }
                 Err(_) => false,
             };
             if version.is_none() {

@@ -48,7 +48,7 @@ impl Stage {
         let is_outage = |failure: &StageFailure| failure.retryable.then(|| failure.detail.clone());
 
         for _ in 0..MAX_PUTS {
-            // The PUT is never repeated without a new look at the key, since a store may ignore its condition.
+            // After an outage, the PUT follows a new look at the key, since a store may ignore its condition.
             let put = || Box::pin(self.put_unless_outdated(&object, labels, executable));
             if let Some(etag) = outage::retry(put, is_outage).await? {
                 self.abort(&object, &entry.upload_id).await;
