@@ -64,7 +64,7 @@ variable "gpus" {
 variable "plain_group" {
   type        = bool
   default     = false
-  description = "Whether the group has no mixed instances policy, for an account that may not use EC2 Fleet. It then needs one On-Demand type, and a pool with `gangs` stays in one zone."
+  description = "Whether the group has no mixed instances policy, for an account that may not use EC2 Fleet. It then needs one On-Demand type, and ignores `all_zones`."
 
   validation {
     condition     = !var.plain_group || (!var.spot && length(var.instance_types) == 1)

@@ -185,6 +185,7 @@ impl Agent {
             if let Some(oom_kills) = &mut self.oom_kills {
                 oom_kills.explain(&mut exit);
             }
+            return self.report_failure(key, exit);
         }
 
         // The core decides at once whether the upload may give up its slot.

@@ -6,11 +6,13 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
+        mpsc::Sender,
     },
+    time::Instant,
 };
 
 use proto::v1::GpuUsage;
-use worker_core::{Input, Key};
+use worker_core::{End, Exit, Input, Key};
 use worker_keeper::boottime_ms;
 
 use super::{Agent, Event};
@@ -26,6 +28,10 @@ pub(super) struct GpuMeters {
     by_attempt: HashMap<Key, Meter>,
     /// Tells the watching thread that there are such attempts.
     is_busy: Arc<AtomicBool>,
+    /// Asks that thread for a reading; `None` if there is no such thread.
+    asker: Option<Sender<()>>,
+    /// The failures that wait for a reading, each with the time since which it does. Their attempts keep their cards.
+    failures: HashMap<Key, (Instant, Exit)>,
 }
 
 impl GpuMeters {
@@ -45,17 +51,54 @@ impl Agent {
         self.report_gpu_fault("");
 
         let events = self.events.clone();
-        watch::start(
+        let asker = watch::start(
             self.config.state_dir.clone(),
             inventory,
             Arc::clone(&self.gpu_meters.is_busy),
             move |reading| events.send(Event::Gpus(reading)).is_ok(),
-        )
+        )?;
+        self.gpu_meters.asker = Some(asker);
+        Ok(())
+    }
+
+    /// Tells the core that a task has failed. If it has a GPU, a reading first shows whether that is to blame.
+    pub(super) fn report_failure(&mut self, key: Key, exit: Exit) {
+        let record = self.records.get(&key);
+        let has_gpu = record.is_some_and(|record| !record.memo.gpus.is_empty());
+        let is_own_failure = matches!(exit.end, End::ExitCode | End::Signal);
+        let needs_reading = has_gpu && is_own_failure && self.config.gpus.fault.is_empty();
+
+        let now = Instant::now();
+        if needs_reading
+            && let Some(asker) = &self.gpu_meters.asker
+            && asker.send(()).is_ok()
+        {
+            self.gpu_meters.failures.insert(key, (now, exit));
+        } else {
+            self.step(Input::Exited { key, exit });
+        }
+    }
+
+    /// Passes on the failures that a conclusive reading, which began at this time, can judge.
+    fn release_failures(&mut self, began: Instant) {
+        let has_fault = !self.config.gpus.fault.is_empty();
+        let judged: Vec<_> = self
+            .gpu_meters
+            .failures
+            .extract_if(|_, (since, _)| has_fault || *since <= began)
+            .collect();
+
+        for (key, (_, exit)) in judged {
+            self.step(Input::Exited { key, exit });
+        }
     }
 
     pub(super) fn handle_gpu_reading(&mut self, reading: Reading) {
         let before = std::mem::replace(&mut self.config.gpus, reading.inventory);
         self.report_gpu_fault(&before.fault);
+        if !reading.is_doubtful {
+            self.release_failures(reading.began);
+        }
 
         let offer = Offer::new(&self.config.gpus, self.config.capacity.gpus);
         let mut holders: HashMap<Key, Vec<&str>> = HashMap::new();

@@ -9,7 +9,7 @@ pub(crate) mod model;
 mod smi;
 pub(crate) mod watch;
 
-use std::{env, fs, path::Path};
+use std::{env, fs, path::Path, thread};
 
 use serde::{Deserialize, Serialize};
 
@@ -99,8 +99,16 @@ impl Inventory {
         }
 
         let mut smi = Smi::new();
-        let answer = smi.query();
+        let mut answer = smi.query();
         inventory.learn(&mut smi, &answer);
+
+        // The driver may still be starting. One that is silent has had its time.
+        if inventory.fault_in(&answer).is_some() && !matches!(answer, Err(QueryError::Silent)) {
+            thread::sleep(watch::BUSY_INTERVAL);
+            answer = smi.query();
+            inventory.learn(&mut smi, &answer);
+        }
+
         inventory.fault = inventory.fault_in(&answer).unwrap_or_default();
         inventory
     }

@@ -214,9 +214,7 @@ impl State {
                 is_astray: living
                     .is_some_and(|session| is_astray(&session.descriptor, machine.zone())),
                 is_reserved: living.is_some_and(|session| !session.claims.is_empty()),
-                gpu_fault: living.and_then(|session| {
-                    pool.gpu_fault(&machine.group, &session.descriptor, self.rules)
-                }),
+                gpu_fault: living.and_then(|session| session.descriptor.gpu_fault.clone()),
             }
         };
         pool.machines.iter().map(view).collect()

@@ -6,6 +6,7 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
+        mpsc::{self, Receiver, RecvTimeoutError, Sender},
     },
     thread,
     time::{Duration, Instant},
@@ -17,7 +18,7 @@ use super::{
 };
 
 /// The interval between queries while a task has a GPU, or after a bad answer.
-const BUSY_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const BUSY_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval otherwise.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -27,20 +28,27 @@ pub struct Reading {
     pub inventory: Inventory,
     /// Empty if the query has failed.
     pub rows: Vec<Row>,
+    pub began: Instant,
+    /// The answer was bad, and the next one decides whether that is a fault.
+    pub is_doubtful: bool,
 }
 
-/// Passes readings to `report` until it returns false. `is_busy` says whether a task has a GPU.
+/// Passes readings to `report` until it returns false. `is_busy` says whether a task has a GPU. A message to the returned
+/// sender asks for a reading now.
 pub fn start(
     state_dir: PathBuf,
     mut inventory: Inventory,
     is_busy: Arc<AtomicBool>,
     report: impl Fn(Reading) -> bool + Send + 'static,
-) -> io::Result<()> {
+) -> io::Result<Sender<()>> {
+    let (asker, requests) = mpsc::channel();
     let watch = move || {
         let mut smi = Smi::new();
         let mut was_bad = !inventory.fault.is_empty();
 
         loop {
+            requests.try_iter().for_each(drop);
+            let began = Instant::now();
             let before = inventory.clone();
             let answer = smi.query();
             inventory.learn(&mut smi, &answer);
@@ -53,18 +61,25 @@ pub fn start(
             let reading = Reading {
                 inventory: inventory.clone(),
                 rows: answer.unwrap_or_default(),
+                began,
+                is_doubtful: was_bad && inventory.fault.is_empty(),
             };
             if !report(reading) {
                 return;
             }
-            pause(|| was_bad || is_busy.load(Ordering::Relaxed));
+
+            if was_bad {
+                thread::sleep(BUSY_INTERVAL);
+            } else {
+                pause(&requests, &is_busy);
+            }
         }
     };
 
     thread::Builder::new()
         .name("gpus".to_owned())
         .spawn(watch)?;
-    Ok(())
+    Ok(asker)
 }
 
 /// Two bad answers in a row are a fault, and a good one clears it. Returns whether this one is bad.
@@ -80,12 +95,14 @@ fn judge(fault: &mut String, problem: Option<String>, was_bad: bool) -> bool {
     true
 }
 
-fn pause(is_urgent: impl Fn() -> bool) {
+/// Waits until the next query is due or asked for.
+fn pause(requests: &Receiver<()>, is_busy: &AtomicBool) {
     let since = Instant::now();
 
-    thread::sleep(BUSY_INTERVAL);
-    while !is_urgent() && since.elapsed() < IDLE_INTERVAL {
-        thread::sleep(BUSY_INTERVAL);
+    while requests.recv_timeout(BUSY_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        if is_busy.load(Ordering::Relaxed) || since.elapsed() >= IDLE_INTERVAL {
+            return;
+        }
     }
 }
 
