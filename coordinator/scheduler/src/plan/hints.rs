@@ -11,6 +11,7 @@ use super::retries::has_just_failed_to_stage;
 use crate::{
     Event, State,
     job::{Job, Lease, TaskPhase},
+    resources::session::Session,
 };
 
 /// The fewest hints for each slot. With one, a download that takes as long as a task would always be late.

@@ -175,6 +175,28 @@ fn a_worker_without_its_driver_runs_only_tasks_without_gpus_until_it_is_repaired
 }
 
 #[test]
+fn a_task_that_a_lost_card_kills_uses_no_retry() {
+    let grid = grid_without_workers();
+    let cards = grid.file("cards");
+    fs::write(&cards, FOUR_CARDS).unwrap();
+    let _machine = start_scripted(&grid);
+
+    let own_failure = submit(&grid, "1", "exit 1");
+    grid.wait_for_state(own_failure, "failed", SHORT_TIMEOUT);
+
+    let lose = format!("sed -i '1s/0$/15/' {cards:?}; exit 1");
+    let script = format!("if [ $MILLGRID_ATTEMPT = 1 ]; then {lose}; fi; echo done");
+    let id = submit(&grid, "1", &script);
+    until("the fault is known", SHORT_TIMEOUT, || {
+        grid.worker("gpu")["state"] == "gpu_fault"
+    });
+    assert!(text(&grid.worker("gpu"), "reason").contains("GPU is lost"));
+
+    fs::write(&cards, FOUR_CARDS).unwrap();
+    assert_eq!(output(&grid, id), "done\n");
+}
+
+#[test]
 fn dev_pretends_gpus_on_its_first_worker_and_in_its_pools() {
     let grid = grid_without_workers();
     grid.dev("down", &[]).ok();

@@ -57,6 +57,36 @@ fn a_prefetched_task_is_queued_and_reads_the_result_that_is_current_at_its_grant
     assert_eq!(grid.lines("values"), ["1 1", "1 2"]);
 }
 
+#[test]
+fn tasks_that_run_in_turn_read_what_their_predecessors_wrote() {
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
+    grid.put("chain/state", "start\n");
+    let script = format!(
+        "(cat before; echo {{index}}) > state; until [ -e {work}/go ]; do sleep 0.05; done",
+        work = grid.work().display()
+    );
+    let options = [
+        "--array=0-2%1",
+        "--in=s3://dev/chain/state:before",
+        "--out=state:s3://dev/chain/",
+    ];
+    let id = grid.submit_shell(&options, &script);
+
+    let copies = format!("find {} -name before | wc -l", grid.state().display());
+    until(
+        "the later tasks have the first state",
+        SHORT_TIMEOUT,
+        || grid.shell(&copies).stdout.trim() == "3",
+    );
+    fs::write(grid.file("go"), "").unwrap();
+
+    grid.succeeds(id, SHORT_TIMEOUT);
+    assert_eq!(grid.get("chain/state").unwrap(), "start\n0\n1\n2\n");
+}
+
 /// Whether a worker has a file of this name for a task that it hasn't been granted.
 fn has_prefetched(state: &Path, name: &str) -> bool {
     let mut directories = fs::read_dir(state.join("tasks")).unwrap().flatten();
