@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import pytest
-
 import millgrid
+import pytest
 from millgrid import _grammar
 from millgrid._wire import jobs
 

@@ -171,6 +171,8 @@ struct Planner<'s> {
     /// The candidate workers for each shape that the plan has tried to place.
     spreads: BTreeMap<SpreadKey<'s>, Spread>,
     reserving: Reserving<'s>,
+    /// By session: the capacity that is kept for dependents.
+    kept_rooms: BTreeMap<u64, dependents::KeptRoom>,
     /// The log time at which time alone may change the plan.
     wake_ms: Option<u64>,
     gangs: Gangs<'s>,
@@ -216,6 +218,7 @@ impl<'s> Planner<'s> {
             job_grants: BTreeMap::new(),
             spreads: BTreeMap::new(),
             reserving: Reserving::default(),
+            kept_rooms: BTreeMap::new(),
             wake_ms: None,
             preempting: Preempting::default(),
             gangs: Gangs::default(),

@@ -129,10 +129,20 @@ impl Flow {
 
     /// The attempts whose outputs a task's first attempt gets from a job.
     fn listed_for(&mut self, job_id: u64, ordinal: u32, source: u64) -> Vec<u32> {
+        self.listed_for_attempt(job_id, ordinal, 1, source)
+    }
+
+    fn listed_for_attempt(
+        &mut self,
+        job_id: u64,
+        ordinal: u32,
+        attempt: u32,
+        source: u64,
+    ) -> Vec<u32> {
         let key = AttemptKey {
             job_id,
             ordinal,
-            attempt: 1,
+            attempt,
         };
         let list = Request::ListOutputs(v1::ListOutputsRequest {
             job_id: source,
@@ -305,7 +315,7 @@ fn a_reader_that_accepts_failures_keeps_its_input_if_it_was_submitted_before_the
 
     // A rerun of the reader accepts the failure.
     flow.retry(2, 0);
-    assert_eq!(flow.listed_for(2, 0, 2), [1]);
+    assert_eq!(flow.listed_for_attempt(2, 0, 2, 1), [1]);
 
     assert_eq!(flow.listed_for(3, 0, 1), [1]);
     flow.publish(3, 0, 1);

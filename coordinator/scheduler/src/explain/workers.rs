@@ -1,6 +1,6 @@
 //! Counts why workers can't start a job's task, using the planner's predicates.
 
-use std::collections::BTreeMap;
+use std::{cell::LazyCell, collections::BTreeMap};
 
 use proto::v1::{Reason, WaitReason};
 
@@ -161,6 +161,8 @@ impl State {
         let mut upgrading = 0;
         let mut full: (u32, String) = Default::default();
         let mut faulty: (u32, String) = Default::default();
+        let mut awaited: (u32, u64) = Default::default();
+        let kept_rooms = LazyCell::new(|| self.kept_rooms());
         for (number, session) in &self.sessions {
             match self.obstacle(
                 id,
@@ -168,7 +170,22 @@ impl State {
                 barriers.by_session.get(number).copied(),
                 requirements,
             ) {
-                Obstacle::None => return Vec::new(),
+                Obstacle::None => {
+                    let is_finishing =
+                        !session.holds.exited.is_empty() || !session.holds.publications.is_empty();
+                    let room = is_finishing.then(|| kept_rooms.get(number)).flatten();
+                    match room {
+                        Some(room)
+                            if !requirements
+                                .shapes
+                                .iter()
+                                .any(|shape| shape.fits(&room.left)) =>
+                        {
+                            awaited = (awaited.0 + 1, room.dependent);
+                        }
+                        _ => return Vec::new(),
+                    }
+                }
                 Obstacle::Draining => draining += 1,
                 Obstacle::Cordoned => cordoned += 1,
                 Obstacle::Quarantined => quarantined += 1,
@@ -279,6 +296,14 @@ impl State {
                 claimed.1
             );
             reasons.push(reason(WaitReason::Priority, claimed.0, detail, ""));
+        }
+        if awaited.0 > 0 {
+            let detail = format!(
+                "{}: a slot is kept for job {}, which starts once a task's outputs are published",
+                of(awaited.0),
+                awaited.1
+            );
+            reasons.push(reason(WaitReason::Priority, awaited.0, detail, ""));
         }
         if draining > 0 {
             let detail = format!("{}: drained, they get no further tasks", of(draining));

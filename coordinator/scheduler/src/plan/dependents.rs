@@ -1,11 +1,13 @@
 //! Capacity that is kept for a dependent job. A task frees its slot before its outputs are published, and its dependents
 //! are released only afterwards. Without this rule, an urgent dependent would find the slot taken by a later job.
 
+use std::collections::BTreeMap;
+
 use proto::v1::JobState;
 
 use super::{Cursor, Planner, lanes::Head};
 use crate::{
-    Feature,
+    Feature, State,
     job::{DependencyState, Job, Phase, TaskPhase},
     resources::shape::Shape,
 };
@@ -28,6 +30,22 @@ struct FinishingTask {
     until_ms: Option<u64>,
 }
 
+/// What a worker keeps for dependents.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct KeptRoom {
+    /// One of those jobs.
+    pub dependent: u64,
+    /// The capacity that is left to others.
+    pub left: Shape,
+}
+
+impl State {
+    /// By session: the capacity that the planner keeps for dependents.
+    pub(crate) fn kept_rooms(&self) -> BTreeMap<u64, KeptRoom> {
+        Planner::of_responsive(self).kept_rooms
+    }
+}
+
 impl<'s> Planner<'s> {
     /// Counts the capacity and the licenses of finishing tasks as taken, where a job that would come first waits for them.
     pub(super) fn keep_room_for_dependents(&mut self) {
@@ -43,8 +61,10 @@ impl<'s> Planner<'s> {
             }
 
             let rivals = rivals.get_or_insert_with(|| self.heads_waiting_for_workers());
-            if dependents.any(|dependent| self.comes_first(dependent, task.worker, rivals)) {
-                self.keep_room_of(&task);
+            let first =
+                dependents.find(|dependent| self.comes_first(*dependent, task.worker, rivals));
+            if let Some(dependent) = first {
+                self.keep_room_of(&task, dependent);
             }
         }
     }
@@ -163,9 +183,15 @@ impl<'s> Planner<'s> {
         standing(&one.queue) > standing(&other.queue)
     }
 
-    fn keep_room_of(&mut self, task: &FinishingTask) {
+    fn keep_room_of(&mut self, task: &FinishingTask, dependent: u64) {
         let worker = &mut self.workers[task.worker];
         worker.free = worker.free.less(&task.freed);
+
+        let kept = KeptRoom {
+            dependent,
+            left: worker.free,
+        };
+        self.kept_rooms.insert(worker.session, kept);
 
         for (name, count) in &self.job(task.job_id).settings.requirements.licenses {
             *self.licenses.entry(name).or_default() += u64::from(*count);

@@ -71,7 +71,7 @@ fn tasks_that_run_in_turn_read_what_their_predecessors_wrote() {
     let options = [
         "--array=0-2%1",
         "--in=s3://dev/chain/state:before",
-        "--out=state:s3://dev/chain/",
+        "--out=state=s3://dev/chain/",
     ];
     let id = grid.submit_shell(&options, &script);
 

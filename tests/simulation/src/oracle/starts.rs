@@ -24,6 +24,8 @@ pub(super) struct Starts {
     may_have_new_limits: bool,
     /// The attempts that were granted while processes still took their room.
     early: BTreeSet<Key>,
+    /// The attempts that had a slot, and were returned by a worker with a fault or one that drains.
+    given_up: BTreeSet<Key>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -70,6 +72,12 @@ impl Oracle {
                     figures.exits += 1;
                     self.check_exit(key.into());
                 }
+                Event::AttemptReturned { key, .. } => {
+                    let grant = self.starts.grants.get(&key.into());
+                    if grant.is_some_and(|grant| !grant.is_ahead) {
+                        self.starts.given_up.insert(key.into());
+                    }
+                }
                 _ => {}
             }
         }
@@ -104,8 +112,8 @@ impl Oracle {
         }
     }
 
-    /// T1: a process starts in room that was free at its grant. T3: its attempt's number counts only attempts that have
-    /// ended. Tiny tasks that are leased ahead are exempt from both.
+    /// T1: a process starts in room that was free at its grant. T3: its attempt's number counts only attempts that had
+    /// a slot. Tiny tasks that are leased ahead are exempt from both.
     pub(super) fn check_start(&mut self, task: &Task) {
         let key = task.key;
         let Some(spec) = &task.job.spec else {
@@ -121,10 +129,12 @@ impl Oracle {
             return self.violated("T1", detail);
         }
 
+        let is_over =
+            |key: &Key| self.ended.contains_key(key) || self.starts.given_up.contains(key);
         let mut earlier = (1..key.attempt).map(|attempt| Key { attempt, ..key });
         if !spec.inputs.is_empty()
             && spec.nodes == 0
-            && let Some(skipped) = earlier.find(|earlier| !self.ended.contains_key(earlier))
+            && let Some(skipped) = earlier.find(|earlier| !is_over(earlier))
         {
             self.violated("T3", format!("{key} starts, and {skipped} has never ended"));
         }
