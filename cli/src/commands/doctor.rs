@@ -58,6 +58,10 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
             Failure::usage("s3", format!("`{text}` isn't on S3"))
                 .hint("write `s3://bucket/prefix/`")
         };
+        if text.contains('{') {
+            let failure = Failure::usage("s3", format!("`{text}` has a placeholder"));
+            return Err(failure.hint("name the part of the prefix that comes before it"));
+        }
         Location::parse(&text)?.ok_or_else(wrong)
     });
     let prefix = prefix.transpose()?;

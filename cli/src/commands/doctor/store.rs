@@ -65,13 +65,17 @@ pub async fn findings(context: &Context, prefix: &Location) -> Vec<Finding> {
     findings
 }
 
-/// The finding about the workers' access; `None` if no ready worker is known, which other findings explain.
+/// The finding about the workers' access; `None` if the grid doesn't answer, which other findings explain.
 async fn on_workers(context: &Context, probe: &mut Probe<'_>) -> Option<Finding> {
     let grid = context.grid().ok()?;
     let mut workers = briefly(&grid).workers().all().await.ok()?;
     workers.retain(|worker| worker.state() == WorkerState::Ready);
     if workers.is_empty() {
-        return None;
+        return Some(Finding::doubtful(
+            NAME,
+            "not checked, since no worker is ready",
+            "try again while one is",
+        ));
     }
 
     let ready_count = workers.len();

@@ -36,6 +36,7 @@ struct CompletionError {
     /// Whether the store has refused the request's form or content, as opposed to the caller.
     is_refused: bool,
     blames_parts: bool,
+    is_from_aws: bool,
     failure: StageFailure,
 }
 
@@ -81,7 +82,7 @@ impl Stage {
         }
 
         // AWS needs no parts' checksums, so it has found damage.
-        if self.is_on_aws() {
+        if error.is_from_aws {
             return Err(StageFailure::transient(&error.failure.detail, DAMAGED));
         }
 
@@ -91,14 +92,6 @@ impl Stage {
             return completion.await.map_err(|error| error.failure);
         }
         Box::pin(self.complete_as_listed(entry, labels, error.failure)).await
-    }
-
-    fn is_on_aws(&self) -> bool {
-        let variables = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"];
-        let has_variable = variables
-            .iter()
-            .any(|name| std::env::var_os(name).is_some());
-        self.inner.access.endpoint.is_none() && !has_variable
     }
 
     /// After a `refusal` of the parts, tells damaged ones from a store that needs their checksums.
@@ -221,12 +214,16 @@ impl CompletionError {
         let kind = trouble(error);
         let code = error.code().unwrap_or_default();
         let is_lost = kind == S3ErrorKind::Missing && code != "NoSuchBucket";
+        let server = error
+            .raw_response()
+            .and_then(|response| response.headers().get("server"));
 
         let url = ObjectUrl::of_entry(entry).to_string();
         let what = format!("cannot be completed: {}", describe(error));
         Self {
             is_refused: kind == S3ErrorKind::Refused,
             blames_parts: PART_ERRORS.contains(&code),
+            is_from_aws: server == Some("AmazonS3"),
             failure: StageFailure {
                 retryable: is_lost || kind == S3ErrorKind::Transient,
                 ..StageFailure::permanent(&url, what)

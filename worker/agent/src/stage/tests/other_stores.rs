@@ -251,3 +251,20 @@ async fn an_answer_that_is_not_s3s_fails_a_task_at_once() {
         assert!(failure.detail.contains(expected), "{failure}");
     }
 }
+
+#[tokio::test]
+async fn parts_that_aws_refuses_are_damaged_and_get_another_attempt() {
+    let store = MockAws::start(|request| {
+        if is_completion(request) {
+            return "400|server: AmazonS3|<Error><Code>InvalidPart</Code></Error>".to_owned();
+        }
+        denied()
+    })
+    .await;
+    let manifest = manifest_of("x", 2);
+
+    let published = store.stage.publish(&manifest, &labels(2), PREFIX).await;
+
+    let failure = published.unwrap_err();
+    assert!(failure.retryable, "{failure}");
+}
