@@ -27,8 +27,14 @@ pub fn cpu_milli(text: &str) -> Result<u64, Malformed> {
     Ok((value * 1000).div_ceil(scale) as u64)
 }
 
-/// A number of GPUs. The error for a fraction names the way to share a card.
+/// A number of GPUs.
 pub fn gpus(text: &str) -> Result<u32, Malformed> {
+    refuse_part_of_gpu(text)?;
+    numbers::whole(text).ok_or_else(|| Malformed::new(format!("`{text}` is not a number of GPUs")))
+}
+
+/// The error for a fraction names the way to share a card.
+pub(super) fn refuse_part_of_gpu(text: &str) -> Result<(), Malformed> {
     let is_fraction = decimal(text).is_some_and(|(value, scale)| !value.is_multiple_of(scale));
     if is_fraction {
         return Err(Malformed::new(
@@ -36,8 +42,7 @@ pub fn gpus(text: &str) -> Result<u32, Malformed> {
              `millgrid dev --gpus 4`, and ask for 1",
         ));
     }
-
-    numbers::whole(text).ok_or_else(|| Malformed::new(format!("`{text}` is not a number of GPUs")))
+    Ok(())
 }
 
 /// Memory in MiB, rounded up.

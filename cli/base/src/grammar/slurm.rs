@@ -86,6 +86,9 @@ pub struct Gpus {
 /// The value of `--gpus` and its relatives: `2` or `a100:2`.
 pub fn gpus(text: &str) -> Result<Gpus, Malformed> {
     let text = text.strip_prefix("gpu:").unwrap_or(text);
+    let last = text.rsplit(':').next().unwrap_or_default();
+    resources::refuse_part_of_gpu(last)?;
+
     let (model, count) = match (text.split_once(':'), numbers::whole(text)) {
         (Some((model, count)), _) => (Some(model), numbers::whole(count)),
         (None, Some(count)) => (None, Some(count)),
@@ -330,6 +333,10 @@ mod tests {
             );
         }
         assert_eq!(gpus("v100:2").ok().map(words).as_deref(), Some("2 v100"));
+        for fraction in ["0.5", "gpu:0.5", "a100:0.5"] {
+            let error = gpus(fraction).unwrap_err().to_string();
+            assert!(error.contains("a part of a GPU"), "{error}");
+        }
         let signal = |text| {
             signal(text)
                 .ok()

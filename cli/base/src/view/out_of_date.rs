@@ -72,7 +72,7 @@ impl OutOfDate {
         let rerun = arguments(&self.rerun_job_ids);
         let update = format!("update them with `millgrid retry {rerun} --dependents=all`");
         if self.failed_job_ids.is_empty() {
-            return update;
+            return format!("once no rerun is under way, {update}");
         }
 
         let failed = arguments(&self.failed_job_ids);
