@@ -121,7 +121,7 @@ data "aws_iam_policy_document" "coordinator" {
 
     content {
       sid       = "Events"
-      actions   = ["events:PutEvents", "events:DescribeEventBus"]
+      actions   = ["events:PutEvents"]
       resources = [statement.value]
 
       condition {
@@ -129,6 +129,16 @@ data "aws_iam_policy_document" "coordinator" {
         variable = "events:source"
         values   = ["millgrid"]
       }
+    }
+  }
+
+  dynamic "statement" {
+    for_each = var.event_bus_arn[*]
+
+    content {
+      sid       = "EventBus"
+      actions   = ["events:DescribeEventBus"]
+      resources = [statement.value]
     }
   }
 
