@@ -429,14 +429,14 @@ impl Connection {
         (sequence, item.attempt.unwrap(), item.item.unwrap())
     }
 
-    /// The next end that the worker reports; starts are passed over. Everything so far is acknowledged.
+    /// The next end that the worker reports; starts and exits are passed over. Everything so far is acknowledged.
     pub async fn ended(&mut self) -> (AttemptKey, Ended) {
         loop {
             let (sequence, key, item) = self.item().await;
             self.acknowledge(sequence);
             match item {
                 Item::Ended(ended) => return (key, ended),
-                Item::Started(_) => {}
+                Item::Started(_) | Item::Exited(_) => {}
                 other => panic!("expected an end, got {other:?}"),
             }
         }

@@ -26,7 +26,7 @@ async fn end(session: &mut Connection) -> (u64, AttemptKey, Ended) {
     loop {
         match session.item().await {
             (sequence, key, Item::Ended(ended)) => return (sequence, key, ended),
-            (_, _, Item::Started(_)) => {}
+            (_, _, Item::Started(_) | Item::Exited(_)) => {}
             other => panic!("{other:?}"),
         }
     }

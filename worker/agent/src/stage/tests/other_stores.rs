@@ -5,12 +5,16 @@ use std::future::ready;
 use proto::v1::ManifestEntry;
 
 use super::{
-    mock_aws::{MockAws, bucket, denied, error},
+    mock_aws::{self, MockAws, bucket, denied},
     *,
 };
 use crate::stage::superseded::LaterAttempt;
 
 const NOT_FOUND: &str = "404|server: mock|";
+
+fn error(status: u16, code: &str, message: &str) -> String {
+    mock_aws::error(status, code, message).replace("AmazonS3", "mock")
+}
 
 fn first_line(request: &str) -> &str {
     request.lines().next().unwrap()
@@ -256,7 +260,7 @@ async fn an_answer_that_is_not_s3s_fails_a_task_at_once() {
 async fn parts_that_aws_refuses_are_damaged_and_get_another_attempt() {
     let store = MockAws::start(|request| {
         if is_completion(request) {
-            return "400|server: AmazonS3|<Error><Code>InvalidPart</Code></Error>".to_owned();
+            return mock_aws::error(400, "InvalidPart", "");
         }
         denied()
     })
