@@ -138,12 +138,10 @@ pub(super) fn run(context: &StepContext) -> anyhow::Result<Tally> {
         }
         Ok(figures)
     });
-    // In this seed, node 0 finishes a job before the other node has started.
     tally += check(context, "one seed twice", |simulator| {
         holds(simulator, &["--seed", "21", "--twice"])
     });
-    // In this seed, a machine is paused past its session's deadline when the faults end.
-    tally += check(context, "a pause at the end", |simulator| {
+    tally += check(context, "a later seed", |simulator| {
         holds(simulator, &["--seed", "118"])
     });
     tally += two_at_a_time(SCENARIOS.into_iter(), |(name, length, _)| {
