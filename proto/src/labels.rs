@@ -14,6 +14,7 @@ const CERTIFIED_BYTES: usize = 2 << 10;
 const FACTS: &[&str] = &[
     "architecture",
     "archives",
+    "gpu_model",
     "images",
     "instance_type",
     "lifecycle",

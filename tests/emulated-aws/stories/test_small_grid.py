@@ -73,7 +73,8 @@ class Story:
 
     def use_gpu(self):
         script = "echo cards=$CUDA_VISIBLE_DEVICES; ls /dev/nvidia0"
-        printed = run("millgrid", "run", "--gpus", "1", "--total-time", "10m", "--", "sh", "-ec", script)
+        needs = ["--gpus", "1", "--constraint", "gpu_model=t4"]
+        printed = run("millgrid", "run", *needs, "--total-time", "10m", "--", "sh", "-ec", script)
         assert printed.split() == ["cards=0", "/dev/nvidia0"]
         (instance,) = self.account.groups.of("lab-gpu")
         assert "expected_gpus = 1" in instance.machine.run("cat /etc/millgrid/worker.toml")

@@ -1,6 +1,6 @@
 """Prints the UUIDs of the GPUs that CUDA gives this task, and the times between which the task has held them.
 
-Its argument is the number of seconds to hold them.
+Its argument is the number of seconds to hold them. It is part of a command, where braces would be placeholders.
 """
 
 import ctypes
@@ -13,7 +13,7 @@ cuda = ctypes.CDLL("libcuda.so.1")
 def call(function: str, *arguments: object) -> None:
     error = getattr(cuda, function)(*arguments)
     if error:
-        sys.exit(f"{function} failed with the CUDA error {error}")
+        sys.exit(function + " failed with the CUDA error " + str(error))
 
 
 def uuid_of(ordinal: int) -> str:
