@@ -143,7 +143,7 @@ impl Hints {
         Some(hint.session)
     }
 
-    /// Like [`Self::holder`], unless so many tasks have overtaken this one that it must start next.
+    /// Like [`Self::holder`], but `None` for a task that was overtaken too often and must start next.
     pub(super) fn unexpired_holder(&self, state: &State, job_id: u64, ordinal: u32) -> Option<u64> {
         let hint = self.by_task.get(&(job_id, ordinal))?;
         let job = state.jobs.get(job_id)?;

@@ -6,7 +6,7 @@ use worker_core::Input;
 use super::{Event, World};
 use crate::plant::Plant;
 
-/// The GPUs of every worker: so many that a task's share of its machine is still that of its CPUs or memory.
+/// The number of GPUs on each worker. It is high, so that CPUs or memory still decide a task's share of its machine.
 const GPUS: u32 = 64;
 
 /// Half of the seeds with features have GPUs, with and without pools.

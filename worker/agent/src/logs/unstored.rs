@@ -28,7 +28,7 @@ struct UnstoredLog {
 }
 
 impl UnstoredLogs {
-    /// Keeps the spools of an attempt, which have so many bytes together.
+    /// Keeps an attempt's spools, given their total size in bytes.
     pub fn keep(&mut self, key: Key, bytes: u64, now: Instant) {
         self.bytes += bytes;
         self.logs.push_back(UnstoredLog {

@@ -77,7 +77,7 @@ impl<'a> Probe<'a> {
         self.prefix.join(SAMPLE)
     }
 
-    /// The place for an object with this name, which [`Self::clean_up`] deletes whoever has written it.
+    /// The location for an object with this name. [`Self::clean_up`] deletes the object, even if a worker wrote it.
     pub fn reserve(&mut self, name: &str) -> Location {
         let location = self.prefix.join(name);
         self.keys.insert(location.key.clone());
