@@ -171,9 +171,16 @@ data "aws_iam_policy_document" "coordinator" {
     resources = ["${local.groups}/${var.name}-${each.key}"]
   }
 
+  # One statement, because a policy's size is limited and the pools need the room.
   statement {
-    sid       = "LookAtPools"
-    actions   = ["autoscaling:DescribeAutoScalingGroups", "autoscaling:DescribeScalingActivities"]
+    sid = "LookAtPools"
+    actions = [
+      "autoscaling:DescribeAutoScalingGroups",
+      "autoscaling:DescribeScalingActivities",
+      "ec2:DescribeLaunchTemplateVersions",
+      "ec2:DescribeSpotPriceHistory",
+      "pricing:GetProducts",
+    ]
     resources = ["*"]
   }
 
@@ -203,12 +210,6 @@ data "aws_iam_policy_document" "coordinator" {
     }
   }
 
-  statement {
-    sid       = "Prices"
-    actions   = ["ec2:DescribeSpotPriceHistory", "pricing:GetProducts"]
-    resources = ["*"]
-  }
-
   # EC2 creates this role in the caller's name at an account's first Spot launch. It is the account's, so no grid can own it.
   statement {
     sid       = "SpotRole"
@@ -222,14 +223,8 @@ data "aws_iam_policy_document" "coordinator" {
     }
   }
 
-  # LaunchInstances asks for these two in the caller's name. They start nothing by themselves, without ec2:RunInstances.
+  # LaunchInstances asks for this and DescribeLaunchTemplateVersions in the caller's name. It starts nothing without ec2:RunInstances.
   # If AWS wants that too, pools fall back to SetDesiredCapacity, which can launch only what a group's template describes.
-  statement {
-    sid       = "LaunchTemplates"
-    actions   = ["ec2:DescribeLaunchTemplateVersions"]
-    resources = ["*"]
-  }
-
   statement {
     sid     = "Fleets"
     actions = ["ec2:CreateFleet"]
