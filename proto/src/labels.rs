@@ -23,6 +23,7 @@ const FACTS: &[&str] = &[
     "python",
     "results",
     SANDBOX,
+    crate::stall::LABEL,
     "task_inputs",
     "zone",
 ];

@@ -42,6 +42,7 @@ pub mod results;
 pub mod secrets;
 pub mod sizes;
 pub mod skew;
+pub mod stall;
 pub mod task_id;
 pub mod template;
 mod transience;

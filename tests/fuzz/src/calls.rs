@@ -262,6 +262,7 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
             index: Some(0),
             staging: true,
             usage: true,
+            stragglers: true,
         }),
         Request::SetSchedule(v1::SetScheduleRequest {
             name: "a".to_owned(),

@@ -425,6 +425,7 @@ async fn commands_beside_tasks(jobs: &Jobs, job_id: u64, victim: &Victim) {
         index: None,
         staging: true,
         usage: true,
+        stragglers: true,
     };
     assert_ne!(
         answered("progress", jobs.clone().list_progress(progress)).await,
