@@ -7,6 +7,7 @@ mod readers;
 mod results;
 mod retries;
 mod revisions;
+mod stragglers;
 mod tasks;
 mod totals;
 
@@ -94,6 +95,8 @@ pub struct SessionView {
     pub has_results: bool,
     /// Whether the session has the label `task_inputs`.
     pub has_task_inputs: bool,
+    /// Whether the session has the label `stall`.
+    pub has_stall: bool,
     /// The worker's full disk, as it was noted last.
     pub full_disk: Option<Arc<str>>,
     /// The fault of the worker's GPUs, as it was noted last.

@@ -229,7 +229,7 @@ calls! {
     ExecTask(asked)       Guests Write Permission::Jobs(Action::Enter, vec![asked.job_id]) => execs.step(context, sessions, &origin, asked);
     ReportProgress(asked) Clients Write Permission::AnyRole => progress.report(&origin, &asked);
     // Jobs that the caller may not see are left out, as in any list.
-    ListProgress(asked)   Clients LeaderRead Permission::AnyRole => progress.list(context.state(), sessions, &origin, &asked);
+    ListProgress(asked)   Clients LeaderRead Permission::AnyRole => progress.list(context.state(), context.log_ms(), sessions, &origin, &asked);
     CancelJob(asked)      Owners Write Permission::stop(asked.job_id) => requests::cancel(context, &origin, asked);
     RetryJob(asked)       Editors Write Permission::change(asked.job_id) =>
         revisions::retry(context, specs, Intake::new(consistency, rate_limiter), &origin, asked);

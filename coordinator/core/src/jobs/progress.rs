@@ -101,6 +101,7 @@ impl Progress {
     pub(crate) fn list(
         &self,
         state: &State,
+        log_ms: u64,
         sessions: &Sessions,
         origin: &CallOrigin,
         request: &ListProgressRequest,
@@ -146,16 +147,23 @@ impl Progress {
                 true => usage_of(state, sessions, *job_id, request.index),
                 false => Vec::new(),
             };
-            (total > 0 || !message.is_empty() || !usage.is_empty() || !staging.is_empty())
-                .then_some(v1::Progress {
-                    job_id: *job_id,
-                    done,
-                    total,
-                    message,
-                    message_index,
-                    staging,
-                    usage,
-                })
+            let reported_usage = |session, key: &v1::AttemptKey| sessions.usage_of(session, key);
+            let stragglers = match request.stragglers && request.job_ids.len() == 1 {
+                true => state.stragglers(*job_id, request.index, log_ms, reported_usage),
+                false => None,
+            };
+
+            let has_details = !usage.is_empty() || !staging.is_empty() || stragglers.is_some();
+            (total > 0 || !message.is_empty() || has_details).then_some(v1::Progress {
+                job_id: *job_id,
+                done,
+                total,
+                message,
+                message_index,
+                staging,
+                usage,
+                stragglers,
+            })
         };
         Ok(Response::ListProgress(ListProgressResponse {
             progress: request.job_ids.iter().filter_map(of_job).collect(),
