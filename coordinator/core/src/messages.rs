@@ -246,11 +246,12 @@ pub struct FailedAttempts([u64; Self::CAUSES.len()]);
 
 impl FailedAttempts {
     /// The causes with which an attempt can fail.
-    const CAUSES: [Cause; 11] = [
+    const CAUSES: [Cause; 12] = [
         Cause::ExitCode,
         Cause::Signal,
         Cause::OutOfMemory,
         Cause::TimeLimit,
+        Cause::Stalled,
         Cause::SpotReclaimed,
         Cause::WorkerLost,
         Cause::StageIn,

@@ -24,7 +24,7 @@ use proto::{
 };
 use scheduler::{Feature, State};
 
-use self::durations::{backoff_range_ms, span, time_limit};
+use self::durations::{backoff_range_ms, check_stall, span, time_limit};
 pub(crate) use self::{durations::duration_ms, label::require_label};
 use crate::{
     auth::authorization,
@@ -70,6 +70,7 @@ pub(crate) fn admit_any_size(
     results::fill_prefixes(context.settings(), owner, &mut spec)?;
     let needs_current_worker = needs_current_worker(state, &spec);
     let has_task_inputs = spec.task_files.is_some() || spec.reads_rows();
+    let has_stall_limit = spec.stall.is_some();
     let not_before_ms = delay::not_before_ms(spec.not_before.take(), context.wall_ms())?;
 
     let mut job = read(spec, &context.settings().grid_prefix, origin, effort)?;
@@ -82,6 +83,9 @@ pub(crate) fn admit_any_size(
     }
     if has_task_inputs {
         require_label(&mut job, proto::inputs::LABEL);
+    }
+    if has_stall_limit {
+        require_label(&mut job, proto::stall::LABEL);
     }
     if needs_syntax_marker {
         mark_current_syntax(&mut job);
@@ -292,8 +296,9 @@ fn take_scheduling_fields(
     for alternative in &mut spec.alternatives {
         *alternative = admit_resources(*alternative)?;
     }
-    // The grace is only validated here, and stays in the spec.
+    // The grace and the stall limit are only validated here, and stay in the spec.
     duration_ms(spec.grace.as_ref(), "grace")?;
+    check_stall(spec.stall.as_ref())?;
 
     let retry = spec.retry.clone().unwrap_or_default();
     let backoff_ms = backoff_range_ms(&retry)?;

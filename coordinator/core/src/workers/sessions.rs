@@ -7,6 +7,7 @@
 mod departures;
 mod machines;
 mod notes;
+mod stalls;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -120,6 +121,7 @@ impl Liveness {
         let mut has_archives = None;
         let mut has_results = None;
         let mut has_task_inputs = None;
+        let mut has_stall = None;
         if let Some(Attached { build, .. }) = &self.attached {
             has_archives = state
                 .has(Feature::ArchivesLabel)
@@ -130,9 +132,10 @@ impl Liveness {
             has_task_inputs = state
                 .has(Feature::TaskInputs)
                 .then_some(build.has_task_inputs);
+            has_stall = state.has(Feature::Stalls).then_some(build.has_stall);
         }
 
-        let features = [has_archives, has_results, has_task_inputs];
+        let features = [has_archives, has_results, has_task_inputs, has_stall];
         let notes_gpu_faults = state.has(Feature::GpuFaults);
         if let Some(note) = self
             .notes
@@ -172,6 +175,8 @@ struct Attached {
     connection: u64,
     sent: SentSpecs,
     build: Build,
+    /// The silent nodes in the last renewal on this connection.
+    silent_nodes: Vec<AttemptKey>,
 }
 
 /// The program that a worker runs. It belongs to the connection, because a session outlasts an upgrade.
@@ -185,6 +190,8 @@ pub(crate) struct Build {
     pub has_results: bool,
     /// Whether the program stages tables of rows and the local files of single tasks.
     has_task_inputs: bool,
+    /// Whether the program enforces stall limits.
+    has_stall: bool,
 }
 
 impl Build {
@@ -198,6 +205,7 @@ impl Build {
             has_archives: open.labels.contains_key(proto::archives::LABEL),
             has_results: open.labels.contains_key(proto::results::LABEL),
             has_task_inputs: open.labels.contains_key(proto::inputs::LABEL),
+            has_stall: open.labels.contains_key(proto::stall::LABEL),
         }
     }
 }
@@ -275,6 +283,12 @@ impl Sessions {
         self.liveness
             .iter()
             .flat_map(|(session, liveness)| liveness.usage.iter().map(|one| (*session, one)))
+    }
+
+    /// The usage of an attempt, as this session has reported it.
+    pub(crate) fn usage_of(&self, session: u64, key: &AttemptKey) -> Option<v1::AttemptUsage> {
+        let mut reports = self.liveness.get(&session)?.usage.iter();
+        reports.find(|usage| usage.attempt == Some(*key)).copied()
     }
 
     pub(crate) fn attached(&self) -> usize {
@@ -491,7 +505,10 @@ impl Sessions {
         message: Option<FromWorker>,
     ) {
         match message {
-            Some(FromWorker::Renew(renew)) => self.queue_renewal(call, session, renew),
+            Some(FromWorker::Renew(renew)) => {
+                self.note_silent_nodes(context, session, &renew.silent_nodes);
+                self.queue_renewal(call, session, renew);
+            }
             Some(FromWorker::Report(report)) => reports::propose(context, call, session, report),
             Some(FromWorker::SpotNotice(_)) => self.reclaimed(context, session),
             // These go to other parts of the core.
@@ -666,6 +683,7 @@ impl Sessions {
             connection,
             sent: SentSpecs::default(),
             build: Build::default(),
+            silent_nodes: Vec::new(),
         };
         let opening = self.streams.insert(call, Stream::Attached { session });
         if let Some(Stream::Opening { machine, build, .. }) = opening {

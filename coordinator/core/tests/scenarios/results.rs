@@ -240,6 +240,7 @@ fn usage_is_shown_while_its_reporter_holds_the_task() {
             attempt: Some(FIRST),
             cpu_milli: 900,
             memory_mib: worker,
+            no_output_ms: None,
         }];
         harness.say(
             worker,

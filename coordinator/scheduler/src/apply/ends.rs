@@ -401,7 +401,11 @@ fn charge_retry(ending: &Ending, settings: &JobSettings, record: &mut Record, no
 /// The budget that pays for the retry of a failed attempt, under its job's retry rules.
 fn budget_of(rules: &[Rule], fact: &EndedAttempt) -> Budget {
     match fact.cause {
-        Cause::ExitCode | Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit => {
+        Cause::ExitCode
+        | Cause::Signal
+        | Cause::OutOfMemory
+        | Cause::TimeLimit
+        | Cause::Stalled => {
             if rules_allow_retry(rules, fact) {
                 Budget::Own
             } else {

@@ -41,6 +41,7 @@ fn speaks_against_the_worker(cause: Cause) -> bool {
         | Cause::CommandNotExecutable => true,
         Cause::OutOfMemory
         | Cause::TimeLimit
+        | Cause::Stalled
         | Cause::QueueTimeLimit
         | Cause::SpotReclaimed
         | Cause::Preempted

@@ -239,7 +239,12 @@ impl Transition<'_> {
         let Some(lease) = self.take_lease(session_id, key) else {
             return false;
         };
-        let fact = fact_of(&lease, key, ended, self.state.wall_ms);
+        let mut fact = fact_of(&lease, key, ended, self.state.wall_ms);
+
+        // Members of an older release can't decode this cause, and all members must record the same.
+        if fact.cause == Cause::Stalled && !self.state.has(Feature::Stalls) {
+            fact.cause = Cause::Unspecified;
+        }
 
         if let Some(session) = self.state.sessions.get_mut(&session_id) {
             session.sated = false;

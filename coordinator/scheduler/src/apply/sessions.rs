@@ -86,6 +86,9 @@ impl State {
         if note.task_inputs.is_some() {
             self.admit_since(Feature::TaskInputs.since())?;
         }
+        if note.stall.is_some() {
+            self.admit_since(Feature::Stalls.since())?;
+        }
         if note.gpu_fault.is_some() {
             self.admit_since(Feature::GpuFaults.since())?;
         }
@@ -386,6 +389,9 @@ impl Transition<'_> {
         if let Some(is_supported) = note.task_inputs {
             set_feature_label(session, proto::inputs::LABEL, is_supported);
         }
+        if let Some(is_supported) = note.stall {
+            set_feature_label(session, proto::stall::LABEL, is_supported);
+        }
         if let Some(fault) = &note.gpu_fault {
             Arc::make_mut(&mut session.descriptor).gpu_fault = noted_problem(fault);
         }
@@ -396,8 +402,9 @@ impl Transition<'_> {
         session.full_disk = full_disk;
         session.rival = rival;
 
-        let sets_labels =
-            note.archives.is_some() || note.results.is_some() || note.task_inputs.is_some();
+        let sets_labels = [note.archives, note.results, note.task_inputs, note.stall]
+            .iter()
+            .any(Option::is_some);
         if changes_problems || sets_labels || note.gpu_fault.is_some() {
             self.announce_session_change(note.session);
         }

@@ -196,6 +196,7 @@ pub(crate) fn describe_end(
         Cause::Unspecified
         | Cause::OutOfMemory
         | Cause::TimeLimit
+        | Cause::Stalled
         | Cause::QueueTimeLimit
         | Cause::SpotReclaimed
         | Cause::Preempted

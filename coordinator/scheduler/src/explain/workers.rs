@@ -246,7 +246,10 @@ impl State {
                     "a node needs a current worker with `multi_node = true`, on a network that is open between workers"
                 }
                 Some((
-                    proto::archives::LABEL | proto::results::LABEL | proto::inputs::LABEL,
+                    proto::archives::LABEL
+                    | proto::results::LABEL
+                    | proto::inputs::LABEL
+                    | proto::stall::LABEL,
                     "on",
                 )) => "upgrade the workers: their release is too old for this job's options",
                 _ if text.starts_with(proto::mounts::LABEL_PREFIX) => {

@@ -41,6 +41,7 @@ pub(crate) fn grid_is_to_blame(cause: Cause) -> bool {
         | Cause::Signal
         | Cause::OutOfMemory
         | Cause::TimeLimit
+        | Cause::Stalled
         | Cause::CommandNotFound
         | Cause::Gang
         | Cause::CommandNotExecutable => false,
@@ -53,7 +54,7 @@ fn shell_code(cause: Cause, exit_code: i32, signal: i32) -> i32 {
         Cause::ExitCode => exit_code,
         Cause::Signal => 128 + signal,
         Cause::OutOfMemory => 137,
-        Cause::TimeLimit => 124,
+        Cause::TimeLimit | Cause::Stalled => 124,
         Cause::CommandNotExecutable => 126,
         Cause::CommandNotFound => 127,
         Cause::SpotReclaimed

@@ -52,6 +52,32 @@ impl State {
         self.jobs.get(job).map_or(0, |job| job.settings.nodes())
     }
 
+    /// The nodes of a multi-node job that have not ended, each with its session. Empty for any other job, and once a
+    /// node was asked to stop.
+    pub fn live_nodes(&self, job_id: u64) -> Vec<(u64, AttemptKey)> {
+        let Some(job) = self.jobs.get(job_id).filter(|job| job.gang().is_some()) else {
+            return Vec::new();
+        };
+
+        let mut nodes = Vec::new();
+        for (ordinal, record) in job.records.iter() {
+            let Some(lease) = record.lease() else {
+                continue;
+            };
+            if lease.kill.is_some() {
+                return Vec::new();
+            }
+
+            let key = AttemptKey {
+                job_id,
+                ordinal: *ordinal,
+                attempt: record.attempt,
+            };
+            nodes.push((lease.session, key));
+        }
+        nodes
+    }
+
     /// The message that starts a node, once all nodes of its attempt are ready and unless it was asked to stop.
     pub fn start_of_node(&self, key: &AttemptKey) -> Option<StartNode> {
         let job = self.jobs.get(key.job_id)?;

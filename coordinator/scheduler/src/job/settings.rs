@@ -62,6 +62,8 @@ impl JobSettings {
 
     /// Whether an end interrupts a task's work instead of failing it: the task asked for another attempt, by itself or in
     /// answer to SIGTERM, or its machine was taken back and a checkpoint keeps what it has done.
+    ///
+    /// A stalled task can't ask, or one that always hangs would be requeued a thousand times.
     pub fn requeues(&self, cause: Cause, exit_code: i32) -> bool {
         let asked = self.requeue_exit != 0 && u32::try_from(exit_code) == Ok(self.requeue_exit);
         (asked
@@ -365,11 +367,19 @@ fn admit_requeues(job: &JobSubmission) -> Result<(), Rejection> {
 fn admit_rule(state: &State, rule: &v1::RetryRule, job: &JobSubmission) -> Result<(), Rejection> {
     let invalid = |message: String| Err(Rejection::invalid("retry.rules", message));
     let cause = rule.cause();
+    if cause == Cause::Stalled {
+        // Older members refuse this cause as invalid, and all members must give the same answer.
+        state
+            .admit_since(Feature::Stalls.since())
+            .map_err(|old| Rejection::invalid("retry.rules", old.message).hint(old.hint))?;
+    }
+
     let own = [
         Cause::ExitCode,
         Cause::Signal,
         Cause::OutOfMemory,
         Cause::TimeLimit,
+        Cause::Stalled,
     ];
     if !own.contains(&cause) {
         let word = cause
@@ -378,7 +388,7 @@ fn admit_rule(state: &State, rule: &v1::RetryRule, job: &JobSubmission) -> Resul
             .to_lowercase();
         let message = format!("ends by {word} can't be retried by a rule");
         return Err(Rejection::invalid("retry.rules", message)
-            .hint("name exit_code, signal, out_of_memory or time_limit; what the grid lost is tried again anyway"));
+            .hint("name exit_code, signal, out_of_memory, time_limit or stalled; what the grid lost is tried again anyway"));
     }
     let takes_codes = matches!(cause, Cause::ExitCode | Cause::Signal)
         || (cause == Cause::OutOfMemory && state.has(Feature::OwnExitCodes));

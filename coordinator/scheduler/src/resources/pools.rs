@@ -271,6 +271,7 @@ impl Pool {
                 proto::archives::LABEL,
                 proto::results::LABEL,
                 proto::inputs::LABEL,
+                proto::stall::LABEL,
                 proto::gang::LABEL,
             ];
             labels.extend(features.map(|name| (name.to_owned(), "on".to_owned())));

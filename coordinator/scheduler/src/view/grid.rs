@@ -376,6 +376,7 @@ fn session_view(id: u64, session: &Session) -> SessionView {
             .labels
             .contains_key(proto::results::LABEL),
         has_task_inputs: session.descriptor.labels.contains_key(proto::inputs::LABEL),
+        has_stall: session.descriptor.labels.contains_key(proto::stall::LABEL),
         full_disk: session.full_disk.clone(),
         gpu_fault: session.descriptor.gpu_fault.clone(),
         rival: session.rival.clone(),

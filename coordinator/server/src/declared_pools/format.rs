@@ -104,6 +104,7 @@ pub fn parse(
             proto::archives::LABEL,
             proto::results::LABEL,
             proto::inputs::LABEL,
+            proto::stall::LABEL,
         ]
         .map(|name| (name.to_owned(), "on".to_owned())),
     );
@@ -181,6 +182,7 @@ mod tests {
                 "gpu_model",
                 "images",
                 "results",
+                "stall",
                 "task_inputs",
                 "team"
             ]

@@ -44,6 +44,17 @@ pub(super) fn time_limit(
     }
 }
 
+/// Refuses a stall limit that workers couldn't measure.
+pub(super) fn check_stall(limit: Option<&prost_types::Duration>) -> Result<(), Refusal> {
+    let limit_ms = duration_ms(limit, "stall")?;
+    if limit_ms.is_some_and(|limit_ms| limit_ms < proto::stall::MIN_LIMIT_MS) {
+        let message = "the stall limit is shorter than a second";
+        let hint = "leave it out for none, or give e.g. `30m`";
+        return Err(invalid("stall", message, hint));
+    }
+    Ok(())
+}
+
 /// The shortest and the longest wait before a retry, with the defaults filled in.
 pub(super) fn backoff_range_ms(retry: &RetryPolicy) -> Result<RangeInclusive<u64>, Refusal> {
     let min_ms = duration_ms(retry.min_backoff.as_ref(), "retry.min_backoff")?

@@ -58,7 +58,7 @@ impl Notes {
     pub(super) fn news(
         &mut self,
         session: &SessionView,
-        [archives, results, task_inputs]: [Option<bool>; 3],
+        [archives, results, task_inputs, stall]: [Option<bool>; 4],
         notes_gpu_faults: bool,
         now_ms: u64,
     ) -> Option<NoteWorker> {
@@ -72,6 +72,7 @@ impl Notes {
         let archives = archives.filter(|supported| *supported != session.has_archives);
         let results = results.filter(|supported| *supported != session.has_results);
         let task_inputs = task_inputs.filter(|supported| *supported != session.has_task_inputs);
+        let stall = stall.filter(|supported| *supported != session.has_stall);
         let noted_fault = session.gpu_fault.as_deref().unwrap_or_default();
         let gpu_fault = self
             .gpu_fault
@@ -80,7 +81,7 @@ impl Notes {
         let known = noted == [self.full_disk.as_str(), rival]
             && machine.is_none()
             && gpu_fault.is_none()
-            && archives.or(results).or(task_inputs).is_none();
+            && archives.or(results).or(task_inputs).or(stall).is_none();
         if known || now_ms < self.noted_ms + NOTE_MS {
             return None;
         }
@@ -95,6 +96,7 @@ impl Notes {
             archives,
             results,
             task_inputs,
+            stall,
             gpu_fault,
         })
     }

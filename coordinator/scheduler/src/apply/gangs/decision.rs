@@ -193,8 +193,12 @@ impl State {
 
     /// Whether an idle node that ended by this cause doesn't fail its attempt.
     fn excuses_idle_node(&self, cause: Cause) -> bool {
-        // A worker of an older release applies the time limit to an idle node too.
-        cause == Cause::Preempted || (cause == Cause::TimeLimit && self.has(Feature::TighterStops))
+        match cause {
+            Cause::Preempted | Cause::Stalled => true,
+            // A worker of an older release applies the time limit to an idle node too.
+            Cause::TimeLimit => self.has(Feature::TighterStops),
+            _ => false,
+        }
     }
 
     /// The stop that applies to a whole attempt: one that ends the job, such as a cancel, or else an eviction or a requeue.
@@ -288,7 +292,7 @@ impl NodeEndKind {
             Cause::Preempted => Self::Preempted,
             Cause::WorkerLost | Cause::SpotReclaimed => Self::MachineLost,
             cause if settings.requeues(cause, node.fact.exit_code) => Self::AskedForRequeue,
-            Cause::OutOfMemory | Cause::TimeLimit => Self::ExceededLimit,
+            Cause::OutOfMemory | Cause::TimeLimit | Cause::Stalled => Self::ExceededLimit,
             Cause::Gang => Self::StoppedForPeer,
             _ => Self::OtherFailure,
         }
