@@ -8,6 +8,7 @@ mod failed_files;
 mod hints;
 mod limits;
 mod nodes;
+mod stalls;
 mod stops;
 mod uploads;
 
@@ -28,6 +29,7 @@ use proto::v1::{
 
 use bounds::Bound;
 use limits::Limit;
+use stalls::StallWatch;
 
 use crate::{
     Adopted, AttemptError, Core, Effect, Exit, Key, Task,
@@ -77,6 +79,8 @@ struct Attempt {
     has_outputs: bool,
     checkpoint: Option<Checkpointing>,
     limit: Limit,
+    /// Present if the job has a stall limit.
+    stall: Option<StallWatch>,
     /// The reason why the attempt was told to stop; reported as the cause of its end.
     kill: Option<Cause>,
     /// The time that a stopping attempt has left.
@@ -136,6 +140,7 @@ impl Attempt {
             has_outputs,
             checkpoint,
             limit: Limit::granted(task.job.time_limit_ms),
+            stall: StallWatch::new(spec.map_or(0, proto::stall::limit_ms)),
             kill: None,
             bound: None,
             is_node,
@@ -227,6 +232,7 @@ impl Attempts {
             has_outputs: process.outputs,
             checkpoint: process.checkpoint,
             limit: Limit::default(),
+            stall: StallWatch::new(process.stall_ms),
             kill: process.is_lost().then_some(Cause::WorkerLost),
             bound: None,
             is_node: process.is_node,
@@ -344,6 +350,9 @@ impl Core {
         }
         for start in instructions.starts {
             self.start_node(start);
+        }
+        for node in instructions.stalled_nodes {
+            self.begin_stall_stop(node.into());
         }
         for publish in instructions.publications {
             self.publish(publish);

@@ -150,6 +150,7 @@ impl Core {
         }
 
         self.repeat_time_limit(key);
+        self.repeat_stall_stop(key);
         self.repeat_stop(key);
     }
 

@@ -28,6 +28,14 @@ pub(crate) fn time_limit(run_ms: u64, limit_ms: u64) -> String {
     )
 }
 
+pub(crate) fn stall(limit_ms: u64, is_node: bool) -> String {
+    let subject = if is_node { "all nodes" } else { "it" };
+    format!(
+        "{subject} wrote no output and reported no progress for {}",
+        span(limit_ms)
+    )
+}
+
 /// A time as `--time` takes it, in whole seconds from one second on.
 fn span(milliseconds: u64) -> String {
     let total_seconds = milliseconds / 1000;

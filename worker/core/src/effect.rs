@@ -107,6 +107,18 @@ pub enum Effect {
         /// SIGKILL at once, instead of SIGTERM, grace and SIGKILL.
         immediately: bool,
     },
+    /// Have the keeper write to a stalled attempt's log what its processes are doing; answered by `StallDescribed`.
+    DescribeStall {
+        /// The attempt.
+        key: Key,
+        /// Why the attempt is stopped, for people.
+        reason: String,
+    },
+    /// Have the keeper stop the process as at a time limit; answered by `Exited`.
+    StopStalled {
+        /// The attempt.
+        key: Key,
+    },
     /// Upload the outputs without completing the uploads; answered by `StagedOut`.
     StageOut {
         /// The attempt.

@@ -124,6 +124,21 @@ pub enum Input {
         /// One entry for each attempt.
         usage: Vec<proto::v1::AttemptUsage>,
     },
+    /// The length of the logs of the attempts in [`crate::Core::watched_for_stalls`]. Due about once a second.
+    OutputSampled {
+        /// Each attempt, with the bytes of its standard output and error together.
+        lengths: Vec<(Key, u64)>,
+    },
+    /// A task reports progress, whether or not the grid gets the report.
+    Progressed {
+        /// The attempt.
+        key: Key,
+    },
+    /// `Effect::DescribeStall` is done, or was given up.
+    StallDescribed {
+        /// The attempt.
+        key: Key,
+    },
     /// `Effect::ProveLogs` is done.
     LogsProven {
         /// The attempt.
@@ -215,6 +230,8 @@ pub struct Adopted {
     pub checkpoint: Option<Checkpointing>,
     /// Whether the attempt is a node of a multi-node job.
     pub is_node: bool,
+    /// The job's stall limit; 0: none.
+    pub stall_ms: u64,
     /// Whether a command that the job had started on this node ended with the previous agent.
     pub lost_command: bool,
     /// Milliseconds since the Unix epoch; 0 when it isn't known.
@@ -280,6 +297,8 @@ pub enum End {
     Signal,
     /// The time limit was exceeded.
     TimeLimit,
+    /// The keeper stopped the process because the agent found it stalled.
+    Stalled,
     /// The machine or its limit ran out of memory.
     OutOfMemory,
     /// No such program.

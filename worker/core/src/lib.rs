@@ -177,6 +177,9 @@ impl Core {
             Input::TightDisk { is_tight } => self.disks.is_tight = is_tight,
             Input::Staging { staging } => self.staging = staging,
             Input::Usage { usage } => self.usage = usage,
+            Input::OutputSampled { lengths } => self.output_sampled(&lengths),
+            Input::Progressed { key } => self.progressed(key),
+            Input::StallDescribed { key } => self.stall_described(key),
         }
     }
 

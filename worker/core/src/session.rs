@@ -339,6 +339,7 @@ impl Core {
             staging: self.staging.clone(),
             cached_inputs: self.cached.list(),
             usage: self.usage.clone(),
+            silent_nodes: self.silent_nodes(),
         };
         self.send(stream, worker_message::Message::Renew(renew));
         self.send_reclaim_notice();

@@ -17,6 +17,9 @@
 //! | `ready 300.0.1` | the inputs of a node are staged |
 //! | `staged-out 100.0.1` | the outputs are uploaded; or `fails` |
 //! | `saved 8.0.1` | the checkpoint is stored; or `fails` |
+//! | `sampled 9.0.1=40` | the logs have this length; 0 without one |
+//! | `progress 9.0.1` | the task reports progress |
+//! | `described 9.0.1` | the log of a stalled attempt says what its processes do |
 //! | `proven 1.0.1` | the proof of the logs is ready |
 //! | `publish-ended 100.0.1` | the outputs are published; or a failure that is `passing` or `final` |
 //! | `spot-notice ends=1100` | the machine is taken back at this time |
@@ -34,6 +37,7 @@
 //! | `hint 100.2.1` | the grid hints at tasks; also `dropped`, `revision=1` |
 //! | `kill index=5 1.0.1` | the grid cancels attempts, or names another cause (see `cause`); also `max-grace=500` |
 //! | `start index=6 300.0.1` | all nodes of the job are ready |
+//! | `stalled 309.0.1` | all nodes of the job are silent |
 //! | `time-limit index=15 job=1 limit=4000` | the time limit of a job has changed |
 //! | `publish index=40 100.0.1` | the grid asks for outputs to be published |
 //! | `read 1.0.1` | the grid asks for a log |
@@ -217,6 +221,18 @@ impl Player {
                 key: keys[0],
                 note: String::new(),
             },
+            "sampled" => Input::OutputSampled {
+                lengths: keys
+                    .iter()
+                    .map(|key| (*key, number(&key.to_string())))
+                    .collect(),
+            },
+            "progress" => Input::Progressed { key: keys[0] },
+            "described" => Input::StallDescribed { key: keys[0] },
+            "stalled" => instruct(Instructions {
+                stalled_nodes: keys.into_iter().map(Into::into).collect(),
+                ..indexed
+            }),
             "proven" => Input::LogsProven {
                 key: keys[0],
                 log_proof: "proof".into(),
@@ -454,6 +470,8 @@ impl Player {
                     if immediately { "kill" } else { "stop" }
                 )
             }
+            Effect::DescribeStall { key, reason } => format!("describe {key}: {reason}"),
+            Effect::StopStalled { key } => format!("keeper: stop {key} as stalled"),
             Effect::KeepFiles { key, .. } => format!("keep files {key}"),
             Effect::StageOut { key } => format!("stage out {key}"),
             Effect::SaveCheckpoint { key } => format!("save the checkpoint of {key}"),
@@ -513,6 +531,13 @@ fn say_message(message: WorkerMessage) -> String {
         worker_message::Message::WantInput(want) => format!("want input from {}", want.offset),
         worker_message::Message::Renew(renew) if !renew.gpu_fault.is_empty() => {
             format!("renew {}, GPU fault: {}", renew.nonce, renew.gpu_fault)
+        }
+        worker_message::Message::Renew(renew) if !renew.silent_nodes.is_empty() => {
+            format!(
+                "renew {}, silent: {}",
+                renew.nonce,
+                list(&renew.silent_nodes)
+            )
         }
         worker_message::Message::Renew(renew) => {
             let full = if renew.full_disk.is_empty() {
@@ -586,7 +611,7 @@ fn cause(word: &str) -> Option<Cause> {
 }
 
 /// Jobs from 100 on have outputs, those from 200 to 299 a limit of 5 s, and those from 300 on three nodes.
-/// Jobs from 10 to 99 need two cpus, others one.
+/// Jobs from 10 to 99 need two cpus, others one. Jobs 9 and 309 have a stall limit of 2 s, and job 9 a checkpoint.
 fn job(id: u64) -> GrantedJob {
     let output = proto::v1::Output {
         glob: "*".into(),
@@ -597,6 +622,10 @@ fn job(id: u64) -> GrantedJob {
         outputs: if id >= 100 { vec![output] } else { Vec::new() },
         checkpoint: has_checkpoint(id).then(Default::default),
         requeue_exit: 85,
+        stall: has_stall_limit(id).then_some(proto::Duration {
+            seconds: 2,
+            nanos: 0,
+        }),
         nodes: if id >= 300 { 3 } else { 0 },
         ..Default::default()
     };
@@ -612,7 +641,11 @@ fn job(id: u64) -> GrantedJob {
 }
 
 fn has_checkpoint(job: u64) -> bool {
-    job % 100 == 8
+    job % 100 == 8 || job == 9
+}
+
+fn has_stall_limit(job: u64) -> bool {
+    matches!(job, 9 | 309)
 }
 
 /// Job 77 needs a GPU.
@@ -641,6 +674,7 @@ fn adopted(key: Key, state: Option<&str>) -> Adopted {
         outputs,
         checkpoint,
         is_node,
+        stall_ms: if has_stall_limit(key.job) { 2000 } else { 0 },
         lost_command,
         start_time_ms,
         after,
@@ -660,6 +694,7 @@ fn exit(word: &str) -> Exit {
         "stopped" => End::Stopped,
         "expired" => End::Expired,
         "time-limit" => End::TimeLimit,
+        "stalled" => End::Stalled,
         "memory" => End::OutOfMemory,
         "not-found" => End::CommandNotFound,
         "not-executable" => End::CommandNotExecutable,

@@ -1,5 +1,7 @@
 //! Watches running tasks. The [`reaper`] notices their ends; [`memory`] and [`disk`] enforce their limits.
+//! [`stall`] describes one that hangs.
 
 pub(crate) mod disk;
 pub(crate) mod memory;
 pub(crate) mod reaper;
+pub(crate) mod stall;

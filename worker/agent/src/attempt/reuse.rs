@@ -259,6 +259,7 @@ fn significant_spec(task: &Task) -> Result<JobSpec, GrantError> {
         spec.time_limit,
         spec.queue_time_limit,
         spec.total_time_limit,
+        spec.stall,
         spec.grace,
     ) = Default::default();
     (

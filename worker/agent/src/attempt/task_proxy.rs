@@ -29,7 +29,7 @@ use tonic::{
     codegen::{Service, http},
 };
 use tonic_types::{ErrorDetails, StatusExt};
-use worker_core::Key;
+use worker_core::{Input, Key};
 
 use crate::{
     config::Config, core_loop::Event, isolation::users::TaskUsers,
@@ -53,6 +53,10 @@ const WINDOW: u32 = 64 << 10;
 const ALL_WINDOWS: u32 = 256 << 20;
 /// A coordinator that can't be reached by then is left for the next, at the task's next try.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The method by which a task reports progress.
+const REPORT_PROGRESS: &str = "/millgrid.v1.JobService/ReportProgress";
+/// The interval at which a report that waits for the grid counts as progress again.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The reply to a task's request to make a call: a receiver that closes when the attempt ends, or `None` if it has too
 /// many calls. Dropped unanswered if the attempt is over.
@@ -176,10 +180,23 @@ impl ProxyState {
         head.headers.insert(ATTEMPT_HEADER, name);
         // The request's extensions describe the local connection.
         head.extensions = http::Extensions::new();
+        let reports_progress = head.uri.path() == REPORT_PROGRESS;
         let handed_on = http::Request::from_parts(head, Body::new(body));
         tokio::select! {
+            // A report must count even if the call fails at once.
+            biased;
+            never = self.note_progress(key), if reports_progress => match never {},
             answer = self.hand_on(handed_on) => Ok(answer?.map(|body| answer::until(body, over, open))),
             _ = over.changed() => Err(task_is_over()),
+        }
+    }
+
+    /// Resets an attempt's stall clock for as long as this is polled, so that a grid without a leader stalls no task.
+    async fn note_progress(&self, key: Key) -> Infallible {
+        loop {
+            // The channel is closed only when this process is exiting.
+            let _ = self.events.send(Event::Input(Input::Progressed { key }));
+            sleep(PROGRESS_INTERVAL).await;
         }
     }
 

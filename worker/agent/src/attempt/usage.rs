@@ -1,24 +1,30 @@
-//! The live CPU load and memory of running attempts, from the keeper's readings.
+//! The live CPU load and memory of running attempts, from the keeper's readings, and the age of their last output.
 
 use std::{
     collections::HashMap,
-    path::PathBuf,
-    time::{Duration, Instant},
+    fs,
+    path::{Path, PathBuf},
+    time::{Duration, Instant, SystemTime},
 };
 
 use proto::{limits::USAGE_REPORTS, v1::AttemptUsage};
 use tokio::{sync::mpsc, task, time::sleep};
 use worker_core::{Input, Key};
 
-use crate::{core_loop::Event, keeper};
+use crate::{
+    attempt::cleanup::{STDERR, STDOUT},
+    core_loop::Event,
+    keeper,
+};
 
 /// The shortest interval between two readings.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a reading is at least this multiple of its duration, which grows with the tasks' memory.
 const PAUSE_FACTOR: u32 = 50;
 
-/// Reports the attempts that appear in two readings in a row, for as long as the agent lives.
-pub async fn report(state_dir: PathBuf, events: mpsc::UnboundedSender<Event>) {
+/// Reports the attempts that appear in two readings in a row, for as long as the agent lives. `tasks_dir` holds the
+/// attempts' directories.
+pub async fn report(state_dir: PathBuf, tasks_dir: PathBuf, events: mpsc::UnboundedSender<Event>) {
     let mut cpu_ms = HashMap::<Key, u64>::new();
     let mut previous = Instant::now();
     let mut pause = MIN_INTERVAL;
@@ -45,6 +51,7 @@ pub async fn report(state_dir: PathBuf, events: mpsc::UnboundedSender<Event>) {
                 attempt: Some(key.into()),
                 cpu_milli: reading.cpu_ms.saturating_sub(*before_ms) * 1000 / interval_ms,
                 memory_mib: reading.memory_kib.div_ceil(1024),
+                no_output_ms: Some(no_output_ms(&tasks_dir.join(key.to_string()))),
             }));
         }
         usage.truncate(USAGE_REPORTS);
@@ -52,4 +59,20 @@ pub async fn report(state_dir: PathBuf, events: mpsc::UnboundedSender<Event>) {
             return;
         }
     }
+}
+
+/// The time since the last write to an attempt's logs; `u64::MAX` if there was none. The files' own times outlast a
+/// restart of the agent.
+fn no_output_ms(directory: &Path) -> u64 {
+    let last_write = |name: &str| {
+        let log = fs::symlink_metadata(directory.join(name)).ok()?;
+        // An empty file may be left from an earlier task.
+        log.modified().ok().filter(|_| log.len() > 0)
+    };
+    let Some(newest) = last_write(STDOUT).max(last_write(STDERR)) else {
+        return u64::MAX;
+    };
+
+    let age = SystemTime::now().duration_since(newest).unwrap_or_default();
+    age.as_millis() as u64
 }

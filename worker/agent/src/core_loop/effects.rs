@@ -108,6 +108,8 @@ impl Agent {
                 let key = Some(keeper::key(key));
                 self.tell_keeper(ToKeeper::Stop(Stop { key, immediately }));
             }
+            Effect::DescribeStall { key, reason } => self.describe_stall(key, reason),
+            Effect::StopStalled { key } => self.stop_stalled(key),
             Effect::Forget { keys } => {
                 let keys = keys.into_iter().map(keeper::key).collect();
                 self.tell_keeper(ToKeeper::Forget(Forget { keys }));

@@ -348,7 +348,7 @@ impl<'a> Build<'a> {
                 End::OutOfMemory => {
                     format!("{tool} ran out of memory; raise `--mem` above {MEMORY_MIB}M")
                 }
-                End::Stopped | End::Expired | End::NotStarted => {
+                End::Stopped | End::Stalled | End::Expired | End::NotStarted => {
                     let why = io::Error::other(format!(
                         "{tool} was stopped or not started {}",
                         exit.detail

@@ -38,7 +38,7 @@ impl Checkpointing {
 pub(super) fn ended_in_order(exit: &Exit) -> bool {
     let is_ordinary_end = matches!(
         exit.end,
-        End::ExitCode | End::Signal | End::TimeLimit | End::Stopped
+        End::ExitCode | End::Signal | End::TimeLimit | End::Stalled | End::Stopped
     );
     let died_of_other_signal = exit.signal != 0 && exit.signal != SIGTERM;
     let crashed_behind_shell = CRASH_CODES.contains(&exit.exit_code);

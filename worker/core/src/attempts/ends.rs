@@ -98,6 +98,7 @@ impl Core {
             return self.report(key, Item::Returned(Returned {}));
         }
 
+        attempt.explain_stall(&mut exit);
         let kill = attempt.decisive_kill(&exit, self.reclaim.as_ref());
         attempt.amend_exit(&mut exit);
 
@@ -431,6 +432,7 @@ fn own_cause(exit: &Exit) -> Cause {
         End::ExitCode => Cause::ExitCode,
         End::Signal => Cause::Signal,
         End::TimeLimit => Cause::TimeLimit,
+        End::Stalled => Cause::Stalled,
         End::OutOfMemory => Cause::OutOfMemory,
         End::CommandNotFound => Cause::CommandNotFound,
         End::CommandNotExecutable => Cause::CommandNotExecutable,

@@ -80,9 +80,12 @@ fn leaves_files(ended: &Ended) -> bool {
         Cause::ExitCode => ended.exit_code != 0,
         // After a retryable failure S3 is probably away, and the task runs again anyway.
         Cause::StageOut => !ended.retryable,
-        Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit | Cause::Cancelled | Cause::Gang => {
-            true
-        }
+        Cause::Signal
+        | Cause::OutOfMemory
+        | Cause::TimeLimit
+        | Cause::Stalled
+        | Cause::Cancelled
+        | Cause::Gang => true,
         _ => false,
     }
 }

@@ -62,6 +62,7 @@ impl Core {
             has_outputs: false,
             checkpoint: None,
             limit: Limit::default(),
+            stall: None,
             kill: Some(cause),
             bound: None,
             is_node: false,

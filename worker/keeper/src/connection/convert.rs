@@ -4,10 +4,11 @@ use worker_core::{End, Exit, Key};
 
 use crate::protocol;
 
-const ENDS: [(End, protocol::End); 9] = [
+const ENDS: [(End, protocol::End); 10] = [
     (End::ExitCode, protocol::End::ExitCode),
     (End::Signal, protocol::End::Signal),
     (End::TimeLimit, protocol::End::TimeLimit),
+    (End::Stalled, protocol::End::Stalled),
     (End::OutOfMemory, protocol::End::OutOfMemory),
     (End::CommandNotFound, protocol::End::CommandNotFound),
     (

@@ -227,6 +227,13 @@ impl Written {
         self.pipes.each_ref().map(|pipe| pipe.writer.as_raw_fd())
     }
 
+    /// Another write end of standard error. What is written there is logged like the task's own output, or fails once
+    /// the task has ended.
+    pub fn stderr(&self) -> io::Result<File> {
+        let [_, stderr] = &self.pipes;
+        stderr.writer.try_clone().map(File::from)
+    }
+
     /// The paths by which any other process of the task's user can open the pipes for writing.
     pub fn paths(&self) -> [String; 2] {
         self.pipes.each_ref().map(|pipe| match &pipe.name {
