@@ -163,6 +163,7 @@ impl Worker {
             })
             .chain([
                 (proto::results::LABEL, "on"),
+                (proto::stall::LABEL, "on"),
                 ("instance_type", INSTANCE_TYPE),
             ])
             .chain(task_inputs)
@@ -246,6 +247,7 @@ fn adopted(process: &keeper::Process<Arc<Task>>) -> Adopted {
             .filter(|spec| spec.nodes == 0 || order.key.ordinal == 0)
             .and_then(worker_core::Checkpointing::of),
         is_node: spec.is_some_and(|spec| spec.nodes > 0),
+        stall_ms: spec.map_or(0, proto::stall::limit_ms),
         lost_command: false,
         start_time_ms: process.start_time_ms,
         after: order.after,

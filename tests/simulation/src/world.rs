@@ -11,6 +11,7 @@ mod members;
 mod parking;
 mod script;
 mod spending;
+mod stalls;
 mod watch;
 mod workers;
 
@@ -681,6 +682,7 @@ impl World {
                             incarnation,
                         },
                     );
+                    self.sample_output(worker);
                     self.tell_worker(worker, worker_core::Input::Tick);
                 }
             }

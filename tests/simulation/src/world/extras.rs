@@ -1,4 +1,4 @@
-//! Removals, requeues and the outbox, which some seeds have on top of the mixed workload, and the hook of
+//! Removals, requeues, stall limits and the outbox, which some seeds have on top of the mixed workload, and the hook of
 //! module `features`.
 
 use std::collections::BTreeSet;
@@ -82,6 +82,11 @@ impl World {
                     spec.webhook = "file:hook".to_owned();
                     spec.labels
                         .insert(WEBHOOK_LABEL.to_owned(), "yes".to_owned());
+                }
+                if self.oracle.state.has(scheduler::Feature::Stalls)
+                    && operation.number.is_multiple_of(2)
+                {
+                    spec.stall = Some(super::stalls::LIMIT);
                 }
                 if !spec.at_most_once && spec.total_time_limit.is_none() && self.random.chance(500)
                 {

@@ -210,6 +210,10 @@ self.tell_keeper(worker, |keeper, now| keeper.limit_grace(key, max_grace_ms, now
                     self.tell_after(SOCKET_US, worker, Input::Exited { key, exit });
                 }
             }
+            Wanted::DescribeStall { key, .. } => self.describe_stall(worker, key),
+            Wanted::StopStalled { key } => {
+                self.tell_keeper(worker, |keeper, now| keeper.end(key, End::Stalled, Signal::Ask, now));
+            }
             Wanted::StageOut { key } => {
                 let delay_us = self.random.skewed(2_000_000);
                 let entry = ManifestEntry {
