@@ -114,6 +114,7 @@ impl Ending {
                 (EXITED, Some(OUT_OF_MEMORY.to_owned()), Some(code))
             }
             Cause::TimeLimit => ("Job attempt duration exceeded timeout", None, code),
+            Cause::Stalled => ("Job attempt stalled", detail, code),
             Cause::CommandNotFound => (NOT_STARTED, cannot_start(), Some(127)),
             Cause::CommandNotExecutable => (NOT_STARTED, cannot_start(), Some(126)),
             Cause::StageIn | Cause::Infeasible => (NOT_STARTED, cannot_start(), None),

@@ -6,7 +6,7 @@ use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    tracking::{advice, details},
+    tracking::{advice, details, task_reports},
     view::{explanation::Explanation, output::Format, rows},
 };
 use proto::v1::{self, ExplainJobRequest, IndexRange, ListTasksRequest};
@@ -46,6 +46,9 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             .await?;
         let mut explanation = Explanation::from(&answer);
         explanation.log_tail = log::tail(&answer, &grid).await;
+        if answer.job_state() == v1::JobState::Running {
+            explanation.stragglers = task_reports::stragglers(&grid, job_id, answer.index).await;
+        }
         let job = if answer.attempts.is_empty() {
             None
         } else {

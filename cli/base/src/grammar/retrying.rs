@@ -7,11 +7,12 @@ use proto::v1::{Cause, RetryRule};
 use super::{Malformed, duration, numbers, resources};
 
 /// Causes that a rule may name, and their words.
-const CAUSES: [(&str, Cause); 4] = [
+const CAUSES: [(&str, Cause); 5] = [
     ("exit_code", Cause::ExitCode),
     ("signal", Cause::Signal),
     ("out_of_memory", Cause::OutOfMemory),
     ("time_limit", Cause::TimeLimit),
+    ("stalled", Cause::Stalled),
 ];
 /// A retry is put off by one day at most.
 const MAX_BACKOFF: Duration = Duration::from_millis(proto::limits::BACKOFF_MS);
@@ -38,14 +39,16 @@ pub struct MemoryGrowth {
     pub max_mib: u64,
 }
 
-/// The four causes that are tried again when nothing else is said.
+/// The rules that equal the default for a job without a stall limit.
 pub fn default_rules() -> Vec<RetryRule> {
     CAUSES
+        .into_iter()
+        .filter(|(_, cause)| *cause != Cause::Stalled)
         .map(|(_, cause)| RetryRule {
             cause: cause.into(),
             ..RetryRule::default()
         })
-        .into()
+        .collect()
 }
 
 /// A comma list of causes. Behind `exit_code=`, numbers are its codes: `exit_code=75,76,signal` are two rules.
@@ -68,8 +71,8 @@ pub fn retry_on(text: &str) -> Result<RetryOn, Malformed> {
         let found = CAUSES.iter().find(|(known, _)| *known == name);
         let (_, cause) = found.ok_or_else(|| {
             Malformed::new(format!(
-                "`{name}` can't be retried by a rule; write exit_code, exit_code=75,76, signal, out_of_memory or \
-                 time_limit (what the grid itself lost is tried again anyway)"
+                "`{name}` can't be retried by a rule; write exit_code, exit_code=75,76, signal, out_of_memory, \
+                 time_limit or stalled (what the grid itself lost is tried again anyway)"
             ))
         })?;
         let mut rule = RetryRule {

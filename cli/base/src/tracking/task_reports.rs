@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     connection::context::Context,
     terminal::progress,
-    view::{self, outcome},
+    view::{self, outcome, usage::stragglers::Stragglers},
 };
 
 /// Jobs that one call may name.
@@ -34,6 +34,7 @@ pub async fn fill(grid: &client::Grid, jobs: &mut [Job]) {
             index: None,
             staging: true,
             usage: false,
+            stragglers: false,
         };
         let Some(reports) = list(grid, request).await else {
             return;
@@ -59,6 +60,7 @@ pub async fn usage(grid: &client::Grid, job_id: u64, index: Option<u64>) -> Vec<
             index,
             staging: false,
             usage: true,
+            stragglers: false,
         },
     )
     .await;
@@ -66,6 +68,31 @@ pub async fn usage(grid: &client::Grid, job_id: u64, index: Option<u64>) -> Vec<
         .flatten()
         .flat_map(|progress| progress.usage)
         .collect()
+}
+
+/// The stragglers of a job, or only the one with this index; `None` if there is none.
+pub async fn stragglers(
+    grid: &client::Grid,
+    job_id: u64,
+    index: Option<u64>,
+) -> Option<Stragglers> {
+    let request = ListProgressRequest {
+        job_ids: vec![job_id],
+        index,
+        stragglers: true,
+        ..ListProgressRequest::default()
+    };
+    let progress = list(grid, request).await?.pop()?;
+    progress.stragglers.map(Stragglers::from)
+}
+
+/// The stragglers of a job; makes no call for a job that can't have any.
+pub async fn stragglers_of(grid: &client::Grid, job: &Job) -> Option<Stragglers> {
+    let counts = job.tasks?;
+    if counts.running == 0 || counts.succeeded == 0 {
+        return None;
+    }
+    stragglers(grid, job.id, None).await
 }
 
 /// One task's report, as text.
@@ -80,6 +107,7 @@ pub async fn of_task(grid: &client::Grid, task: &Task) -> Option<String> {
             index: Some(task.index),
             staging: true,
             usage: false,
+            stragglers: false,
         },
     )
     .await?;
@@ -102,6 +130,7 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], context: &Context) -> Infal
             index: None,
             staging: false,
             usage: false,
+            stragglers: false,
         };
         let Some(reports) = list(grid, request).await else {
             continue;

@@ -11,6 +11,7 @@ use super::{
     task::Task,
     text,
     times::{Moment, from_now, local, moment},
+    usage::stragglers::Stragglers,
 };
 use crate::grammar::words::Word;
 
@@ -40,6 +41,9 @@ pub struct Explanation {
     /// The results whose inputs have changed since their tasks ran, if there are any.
     #[serde(skip_serializing_if = "Option::is_none")]
     out_of_date: Option<OutOfDate>,
+    /// The tasks that have run much longer than their finished siblings, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stragglers: Option<Stragglers>,
 }
 
 /// One reason to wait, and for how many workers it holds.
@@ -94,6 +98,7 @@ impl From<&v1::Explanation> for Explanation {
             log_tail: None,
             row: None,
             shared_values: Vec::new(),
+            stragglers: None,
             out_of_date: explanation.out_of_date.clone().map(OutOfDate::from),
         }
     }
@@ -134,6 +139,9 @@ impl Explanation {
         }
         if let Some(out_of_date) = &self.out_of_date {
             lines.push(format!("  {}", out_of_date.words()));
+        }
+        if let Some(stragglers) = &self.stragglers {
+            lines.extend(stragglers.lines(self.job_id));
         }
         lines.extend(self.reasons.iter().flat_map(Reason::lines));
         if let Some(position) = self.position {

@@ -17,6 +17,7 @@ use super::{
     task::Task,
     text,
     times::{Moment, age, from_now, local, moment},
+    usage::stragglers::Stragglers,
 };
 use crate::grammar::{duration, words::Word};
 
@@ -70,6 +71,9 @@ pub struct Job {
     /// The results whose inputs have changed since their tasks ran, if there are any; only in `show`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub out_of_date: Option<OutOfDate>,
+    /// The tasks that have run much longer than their finished siblings, if there are any; only in `show`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stragglers: Option<Stragglers>,
     /// The settings that attempts ran with, if a retry has changed them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     revisions: Vec<Revision>,
@@ -192,6 +196,7 @@ impl From<&v1::Job> for Job {
             ),
             git: Git::of_job(job),
             out_of_date: None,
+            stragglers: None,
             revisions: Revision::all(job),
             budget_warnings: job.budget_warnings.iter().map(Into::into).collect(),
             webhook_status: job.webhook_status.as_ref().map(|status| WebhookStatus {

@@ -69,7 +69,7 @@ fn of_end(cause: Cause, exit_code: Option<i32>, signal: i32) -> Outcome {
         },
         Cause::Signal => Outcome::Own(128u8.saturating_add(u8::try_from(signal).unwrap_or(0))),
         Cause::OutOfMemory => Outcome::Own(137),
-        Cause::TimeLimit => Outcome::Own(124),
+        Cause::TimeLimit | Cause::Stalled => Outcome::Own(124),
         Cause::CommandNotExecutable => Outcome::Own(126),
         Cause::CommandNotFound => Outcome::Own(127),
         Cause::Unspecified
@@ -118,6 +118,7 @@ mod tests {
         }
         check(&failed(Cause::OutOfMemory, None, 9), 137);
         check(&failed(Cause::TimeLimit, None, 15), 124);
+        check(&failed(Cause::Stalled, None, 15), 124);
         check(&failed(Cause::CommandNotExecutable, None, 0), 126);
         check(&failed(Cause::CommandNotFound, None, 0), 127);
         for cause in [

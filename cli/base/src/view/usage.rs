@@ -1,6 +1,7 @@
 //! The resources that a job's tasks requested, compared with their usage.
 
 pub(super) mod gpus;
+pub mod stragglers;
 
 use std::time::Duration;
 

@@ -600,6 +600,7 @@ fn spec() -> impl Strategy<Value = JobSpec> {
             licenses: words.iter().map(|word| (word.clone(), 1 + limit)).collect(),
             queue_time_limit,
             total_time_limit,
+            stall: total_time_limit,
             ..JobSpec::default()
         }
     })

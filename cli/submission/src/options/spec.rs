@@ -37,10 +37,24 @@ impl Options {
             reuse: self.reuse.is_some_and(|reuse| reuse != Reuse::Off),
             reuse_by_row: self.reuse == Some(Reuse::ByRow),
             resources: Some(self.resources.to_spec()),
-            retry: Some(self.retry.clone().policy(self.resources.mem)?),
+            retry: Some(self.retry_policy()?),
             constraints: needs::constraints(self.constraint.clone(), self.prefer.clone())?,
             ..self.to_spec()
         })
+    }
+
+    fn retry_policy(&self) -> Result<proto::v1::RetryPolicy, Failure> {
+        let mut policy = self.retry.clone().policy(self.resources.mem)?;
+
+        // `--mem-growth` spells out the default rules. Older grids refuse this one, so only a job that can stall gets it.
+        let has_default_rules = self.retry.retry_on.is_empty() && !policy.rules.is_empty();
+        if has_default_rules && self.stall.is_some() {
+            policy.rules.push(proto::v1::RetryRule {
+                cause: proto::v1::Cause::Stalled.into(),
+                ..Default::default()
+            });
+        }
+        Ok(policy)
     }
 
     /// The options of a submitted job, without its array and dependencies. Uploads are named by the job's number.

@@ -222,7 +222,7 @@ pub enum RetryCause {
         #[schemars(extend("x-option" = "mem_growth"))]
         out_of_memory: Option<Growth>,
     },
-    Text(#[schemars(pattern(r"^(exit_code|signal|out_of_memory|time_limit)|\{"))] String),
+    Text(#[schemars(pattern(r"^(exit_code|signal|out_of_memory|time_limit|stalled)|\{"))] String),
 }
 
 /// The growth of the memory request from one attempt to the next.

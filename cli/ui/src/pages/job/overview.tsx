@@ -3,6 +3,7 @@ import { jobHasEnded, total } from "../../states";
 import { Failures } from "./failures";
 import { JobLogs } from "./logs";
 import { TaskMapCard } from "./map";
+import { Stragglers } from "./stragglers";
 import { Usage } from "./usage";
 import { WhyWaiting } from "./why";
 
@@ -12,6 +13,7 @@ export function Overview({ job }: { job: Job }) {
   return (
     <>
       {waits && <WhyWaiting job={job} />}
+      {isArray && <Stragglers job={job} />}
       <div class="columns">
         {job.failures.length > 0 && <Failures job={job} excerpts={isArray} />}
         {isArray && <TaskMapCard job={job} />}

@@ -130,6 +130,7 @@ function Settings({ spec, isCall }: { spec: JobSpec; isCall: boolean }) {
         ["Not before", start !== undefined && dateTime(start)],
         ["After", list(after)],
         ["Time limit", time(spec.timeLimit) || "none"],
+        ["Stall limit", time(spec.stall)],
         ["Queue time limit", time(spec.queueTimeLimit)],
         ["Total time limit", time(spec.totalTimeLimit)],
         ["Grace period", time(spec.grace)],
