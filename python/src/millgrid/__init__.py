@@ -54,6 +54,7 @@ from ._plot import Plot
 from ._progress import notify, progress
 from ._schedules import Schedule, ScheduleRun
 from ._spec import Needs, Options, Output, ProjectOptions
+from ._stragglers import Straggler
 from ._views import (
     Attempt,
     Event,
@@ -136,6 +137,7 @@ __all__ = [
     "Schedule",
     "ScheduleRun",
     "StorageError",
+    "Straggler",
     "Task",
     "TaskCounts",
     "Tasks",

@@ -36,6 +36,7 @@ _CAUSES = {
     "signal": jobs.CAUSE_SIGNAL,
     "out_of_memory": jobs.CAUSE_OUT_OF_MEMORY,
     "time_limit": jobs.CAUSE_TIME_LIMIT,
+    "stalled": jobs.CAUSE_STALLED,
 }
 
 
@@ -228,7 +229,7 @@ def retry_rules(field: str, asked: Iterable[str | int]) -> list[jobs.RetryRule]:
         if name.isdigit():
             name, code = "exit_code", name
         if name not in _CAUSES or (code and name != "exit_code"):
-            known = "exit_code, exit_code=75, signal, out_of_memory, time_limit"
+            known = "exit_code, exit_code=75, signal, out_of_memory, time_limit, stalled"
             raise refuse(field, f"`{one}` can't be retried by a rule", f"expected one of {known}; attempts that the "
                          "grid loses are always retried")
         if code:

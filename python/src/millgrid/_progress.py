@@ -17,6 +17,8 @@ PATIENCE = 5.0
 def progress(done: int, total: int, message: str = "") -> None:
     """Reports how much of the calling task is done. Outside a task it does nothing.
 
+    A report also keeps a task with `stall=` from being stopped, even while the grid can't be reached.
+
     Each report is one call to the grid: make one a second, not one in each round of a fast loop. A grid that can't be
     reached costs a warning, never an exception.
 

@@ -45,7 +45,8 @@ _STATES = {
     "failed": "FAILED", "cancelled": "CANCELLED", "skipped": "CANCELLED",
 }  # fmt: skip
 _CAUSES = {"time_limit": "TIMEOUT", "out_of_memory": "OUT_OF_MEMORY", "worker_lost": "NODE_FAIL",
-           "spot_reclaimed": "PREEMPTED", "preempted": "PREEMPTED", "queue_time_limit": "DEADLINE"}  # fmt: skip
+           "spot_reclaimed": "PREEMPTED", "preempted": "PREEMPTED", "queue_time_limit": "DEADLINE",
+           "stalled": "TIMEOUT"}  # fmt: skip
 _RULE = "----------------------"
 
 

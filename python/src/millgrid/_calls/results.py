@@ -300,6 +300,9 @@ def died(task: jobs.Task, name: str, number: int) -> CallFailed:
     if cause == "out_of_memory":
         hint = "ask for more with `mem=`"
         return InterpreterDied(f"{call} ran out of memory {where}{detail}", hint=hint, reason="OUT_OF_MEMORY")
+    if cause == "stalled":
+        hint = f"{see} for what it was doing; a slow function can call `millgrid.progress`, or get a longer `stall=`"
+        return CallFailed(f"{call} stalled {where}{detail}", hint=hint, reason="STALLED")
     if cause in ("command_not_found", "command_not_executable"):
         return EnvMismatch(f"there is no Python {where}{detail}", hint="name one with `python=`", reason="NO_PYTHON")
     state = _views.word(jobs.TaskState, task.state)
