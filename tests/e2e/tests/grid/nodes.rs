@@ -19,6 +19,7 @@ fn nodes_reach_each_other_and_restart_together_from_their_checkpoint() {
     check_losses(&grid);
     check_rolling_restarts(&grid);
     check_idle_node(&grid);
+    check_stall(&grid);
 }
 
 fn log(grid: &Test, id: u64, rank: u32) -> String {
@@ -130,6 +131,16 @@ fn check_rolling_restarts(grid: &Test) {
 }
 
 /// Node 0 succeeds in time, but the grid hears of it only after the time limit.
+/// Node 0 is silent from the start, and node 1 only after twice the limit.
+fn check_stall(grid: &Test) {
+    let script = "[ $MILLGRID_NODE_RANK = 0 ] && exec sleep 600
+        for step in 1 2 3 4 5 6 7 8; do echo $step; sleep 0.5; done; echo last; exec sleep 600";
+    let id = grid.submit_shell(&["--nodes", "2", "--stall", "2s"], script);
+
+    grid.fails(id, "stalled", SHORT_TIMEOUT);
+    assert!(log(grid, id, 1).contains("last\n"));
+}
+
 fn check_idle_node(grid: &Test) {
     let script = "millgrid-rsh node-1 'echo one > part'; touch part; echo $MILLGRID_DEADLINE
         until [ $(date +%s) -ge $((MILLGRID_DEADLINE - 2)) ]; do sleep 0.1; done";
