@@ -27,6 +27,7 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg}
 use worker_core::keeper::MAX_DETAIL;
 
 pub(crate) use host::run;
+pub(crate) use terminal::open_in as open_terminal;
 pub use terminal::resize;
 
 use crate::{
@@ -52,6 +53,8 @@ pub struct ExecProcess {
 
 impl ExecProcess {
     /// Has the keeper of this directory start a guest, and waits for that. An error has a text for the user.
+    ///
+    /// With `Exec.attach` there is no guest: the terminal and the end are those of the task itself.
     pub fn start(directory: &Path, order: &Exec) -> io::Result<ExecProcess> {
         let control = request(directory, order)?;
         let mut files = receive_descriptors(&control)?.into_iter();

@@ -609,7 +609,7 @@ impl Server {
 /// A spare for this order, if its server has one or will have one in a moment.
 pub(crate) fn spare(shared: &Shared, spawn: &Spawn) -> Option<Spare> {
     // A forked process inherits the server's empty standard input.
-    if spawn.fork_server.is_empty() || spawn.takes_input {
+    if spawn.fork_server.is_empty() || spawn.takes_input || spawn.terminal.is_some() {
         return None;
     }
     let until = Instant::now() + SPARE_TIMEOUT;

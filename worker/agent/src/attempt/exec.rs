@@ -1,7 +1,8 @@
 //! Commands beside running tasks, from `task exec` or from other nodes of their job: whose they are, how many there may be, and for how long.
 //!
 //! A start only records the command; the next step runs it. A caller repeats a start whose answer was lost, perhaps to
-//! another agent or attempt, and no command has run by then. A forwarded TCP connection is treated like a command.
+//! another agent or attempt, and no command has run by then. A forwarded TCP connection is treated like a command, and so is
+//! the terminal of a task's own command.
 
 mod connection;
 mod process;
@@ -28,6 +29,7 @@ use tokio::{
 };
 use worker_core::Key;
 
+pub use self::process::window;
 use self::{connection::Connection, process::Process};
 use crate::node;
 
@@ -147,6 +149,9 @@ impl Execs {
         self.check_limits(&name.0, key, kind)?;
         match kind {
             Kind::OfNode => node::set_entered(&self.directory(key), true),
+            Kind::OfPerson if start.attach => {
+                tracing::info!(attempt = %key, caller = name.0, id = name.1, "attaching to a task's terminal");
+            }
             Kind::OfPerson => {
                 tracing::info!(attempt = %key, caller = name.0, id = name.1, "starting an `exec` command in a task");
             }

@@ -19,7 +19,7 @@ use rustix::{
     net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg},
     pipe::{PipeFlags, pipe_with},
 };
-use worker_core::{End, Exit};
+use worker_core::{End, Exit, Key};
 
 use super::{port, terminal};
 use crate::{
@@ -31,10 +31,11 @@ use crate::{
         prepare::Prepared,
         spawn::{ChildFiles, Spawned, Stack},
     },
-    system::signals,
+    system::{clock::now, signals},
     table::{
         Watch,
         guests::{Visit, tell},
+        terminals::Pty,
     },
     watch::memory,
 };
@@ -77,6 +78,8 @@ fn serve(shared: &Shared, control: &Arc<UnixStream>) {
             Ok(socket) => send_descriptors(control, &[socket]),
             Err(error) => refuse(control, &error),
         }
+    } else if order.attach {
+        serve_terminal(shared, order.key.unwrap_or_default().into(), control);
     } else {
         serve_guest(shared, order, control);
     }
@@ -92,6 +95,27 @@ fn connect(shared: &Shared, order: &Exec) -> io::Result<OwnedFd> {
         .into_iter()
         .find(|task| order.key == Some(task.key.into()));
     port::connect(&task.ok_or_else(|| io::Error::other(NO_PROCESS))?, port).map(OwnedFd::from)
+}
+
+/// Lends a task's own terminal to the agent, and hangs it up when the connection ends.
+fn serve_terminal(shared: &Shared, key: Key, control: &Arc<UnixStream>) {
+    let attached = shared.lock().attach_terminal(key, control, |master| {
+        fcntl_setfl(master, OFlags::NONBLOCK)?;
+        send_descriptors(control, &[master.try_clone()?, master.try_clone()?]);
+        Ok(())
+    });
+    if let Err(error) = attached {
+        return refuse(control, &error);
+    }
+
+    let mut signal = [0];
+    while (&**control).read_exact(&mut signal).is_ok() {
+        shared.lock().signal_main_process(key, signal[0].into());
+    }
+
+    shared.lock().detach_terminal(key, now());
+    // The main thread times the grace period.
+    shared.wake();
 }
 
 fn serve_guest(shared: &Shared, order: Exec, control: &Arc<UnixStream>) {
@@ -218,12 +242,8 @@ fn pipes() -> io::Result<Ends> {
     })
 }
 
-/// A sandbox has terminals of its own, and programs look theirs up by name.
 fn terminal_in(confinement: &Confinement, window: Window) -> io::Result<Ends> {
-    let (master, slave) = match &confinement.sandbox {
-        Some(sandbox) => sandbox.run(move |_| terminal::open(window))?,
-        None => terminal::open(window)?,
-    };
+    let Pty { master, slave } = terminal::open_in(confinement, window)?;
     Ok(Ends {
         of_guest: [slave.try_clone()?, slave.try_clone()?, slave],
         of_agent: vec![master.try_clone()?, master],

@@ -9,10 +9,22 @@ use std::{
 
 use rustix::fs::{Mode, OFlags};
 
-use crate::{isolation::sandbox::checked, protocol::Window};
+use crate::{
+    isolation::{confinement::Confinement, sandbox::checked},
+    protocol::Window,
+    table::terminals::Pty,
+};
 
-/// Makes a terminal in the calling thread's `/dev`; its master and its slave.
-pub(super) fn open(window: Window) -> io::Result<(OwnedFd, OwnedFd)> {
+/// Makes a terminal for a confined process. A sandbox has terminals of its own, and programs look theirs up by name.
+pub(crate) fn open_in(confinement: &Confinement, window: Window) -> io::Result<Pty> {
+    match &confinement.sandbox {
+        Some(sandbox) => sandbox.run(move |_| open(window)),
+        None => open(window),
+    }
+}
+
+/// Makes a terminal in the calling thread's `/dev`.
+fn open(window: Window) -> io::Result<Pty> {
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
     let master = rustix::fs::open("/dev/ptmx", flags, Mode::empty())?;
     resize(&master, window)?;
@@ -25,7 +37,7 @@ pub(super) fn open(window: Window) -> io::Result<(OwnedFd, OwnedFd)> {
             flags.bits(),
         ))?)
     };
-    Ok((master, slave))
+    Ok(Pty { master, slave })
 }
 
 /// Sets the size of a terminal; the kernel tells its programs.

@@ -108,6 +108,7 @@ impl<'a> MainLoop<'a> {
             let now = now();
             let mut table = self.shared.lock();
             table.decide(|core| core.on_time(now));
+            let terminals_due_ms = table.expire_terminals(now);
             let servers_due_ms = self.wake_servers_if_due(&table, now.boot_ms);
             let reaper_due_ms = self.wake_reaper_if_due(&mut table, now.boot_ms);
 
@@ -133,6 +134,7 @@ impl<'a> MainLoop<'a> {
             let due_times = [
                 core_due_ms,
                 exit_due_ms,
+                terminals_due_ms,
                 servers_due_ms,
                 reaper_due_ms,
                 upgrade_due_ms,

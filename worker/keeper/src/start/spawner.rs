@@ -5,19 +5,21 @@
 
 use std::{
     io,
+    os::fd::{AsRawFd, OwnedFd},
     sync::{Arc, MutexGuard},
 };
 
 use worker_core::Key;
 
 use crate::{
+    exec,
     fork_servers::{self, AssignedSpare, Spare},
     isolation::{
         cgroup::Limits,
         sandbox::{Sandbox, Tenant, VolumeError},
     },
     keeper::shared::Shared,
-    protocol::Spawn,
+    protocol::{Spawn, Window},
     start::{
         error::StartError,
         prepare::Prepared,
@@ -43,7 +45,7 @@ struct PreparedTask {
 pub(crate) fn start_task(shared: &Arc<Shared>, stack: &mut Stack, request: SpawnRequest) {
     let SpawnRequest { key, spawn, number } = request;
     let PreparedTask {
-        prepared,
+        mut prepared,
         running,
         forked,
     } = match prepare(shared, spawn) {
@@ -65,15 +67,32 @@ pub(crate) fn start_task(shared: &Arc<Shared>, stack: &mut Stack, request: Spawn
         return record(shared, shared.lock(), result, forked);
     }
 
+    let window = running.spawn.terminal;
+    let opened = window.map(|window| open_terminal(shared, key, &prepared, &running, window));
+    let terminal = match opened.transpose() {
+        Ok(terminal) => terminal,
+        Err(error) => {
+            shared.streams.close(running.written);
+            let error = StartError::cannot_make("terminal", error);
+            return give_up(shared, key, number, error);
+        }
+    };
+    prepared.has_terminal = terminal.is_some();
+
     let sandbox = running.confinement.sandbox.clone();
-    let make_process = running
-        .confinement
-        .spawning(prepared, child_files(&running), running.tag);
-    let make_result = move |stack: &mut Stack| SpawnResult {
-        key,
-        number,
-        spawned: make_process(stack),
-        running,
+    let files = child_files(&running, terminal.as_ref());
+    let make_process = running.confinement.spawning(prepared, files, running.tag);
+    let make_result = move |stack: &mut Stack| {
+        let spawned = make_process(stack);
+        // `files` has only the number of this descriptor, so it had to stay open until now.
+        drop(terminal);
+
+        SpawnResult {
+            key,
+            number,
+            spawned,
+            running,
+        }
     };
 
     match &sandbox {
@@ -85,7 +104,38 @@ pub(crate) fn start_task(shared: &Arc<Shared>, stack: &mut Stack, request: Spawn
     }
 }
 
-fn child_files(running: &RunningProcess) -> ChildFiles {
+/// Makes a task's terminal, and enters it in the table. Returns the end that the task's process gets.
+fn open_terminal(
+    shared: &Shared,
+    key: Key,
+    prepared: &Prepared,
+    running: &RunningProcess,
+    window: Window,
+) -> io::Result<OwnedFd> {
+    // The terminal may outlast the task, so its sandbox must not be used for another.
+    if let Some(sandbox) = &running.confinement.sandbox {
+        sandbox.receive_guest()?;
+    }
+
+    let pty = exec::open_terminal(&running.confinement, window)?;
+    prepared.isolation.own(&pty.slave)?;
+    let slave = pty.slave.try_clone()?;
+
+    let grace_ms = running.spawn.grace_ms;
+    shared.lock().add_terminal(key, pty, grace_ms, now());
+    Ok(slave)
+}
+
+fn child_files(running: &RunningProcess, terminal: Option<&OwnedFd>) -> ChildFiles {
+    if let Some(terminal) = terminal.map(AsRawFd::as_raw_fd) {
+        return ChildFiles {
+            stdin: Some(terminal),
+            stdout: terminal,
+            stderr: terminal,
+            control: None,
+        };
+    }
+
     let [stdout, stderr] = running.written.descriptors();
     ChildFiles {
         stdin: running.input.as_ref().and_then(Input::descriptor),

@@ -26,7 +26,8 @@ impl ProcessTable {
         &self,
         passed: &mut InheritedDescriptors,
     ) -> Option<(Handover, Vec<PauseGuard<'_>>)> {
-        if !self.spawns_under_way.is_empty() || !self.guests.is_empty() || self.core.is_ending() {
+        let has_clients = !self.guests.is_empty() || self.has_terminal_in_use();
+        if !self.spawns_under_way.is_empty() || has_clients || self.core.is_ending() {
             return None;
         }
         let KeptSession {

@@ -62,13 +62,14 @@ pub struct LatestStep {
 }
 
 impl Process {
-    /// Has the keeper start the command beside this attempt.
+    /// Has the keeper start the command beside this attempt, or hand over the terminal of the attempt's own command.
     pub async fn start(state_dir: PathBuf, key: Key, start: ExecStart) -> io::Result<Self> {
         let ExecStart {
             command: argv,
             terminal,
             term,
             from_node: is_part,
+            attach,
             ..
         } = start;
         let order = Exec {
@@ -77,6 +78,7 @@ impl Process {
             terminal: terminal.map(window),
             term,
             is_part,
+            attach,
             ..Exec::default()
         };
         let ExecProcess {
@@ -235,7 +237,8 @@ async fn offer(input: &AsyncFd<impl AsFd + AsRawFd>, data: &[u8]) -> io::Result<
     }
 }
 
-fn window(TerminalSize { rows, columns }: TerminalSize) -> Window {
+/// A terminal's size in the keeper's protocol.
+pub fn window(TerminalSize { rows, columns }: TerminalSize) -> Window {
     Window { rows, columns }
 }
 
