@@ -13,19 +13,22 @@ use crate::{
     workers::specs::Specs,
 };
 
-/// Refuses to retry a job that read its submitter's standard input.
+/// Refuses to retry a job that read its submitter's standard input or terminal.
 pub(crate) fn check_input(state: &State, specs: &mut Specs, job_id: u64) -> Result<(), Refusal> {
-    if specs.takes_input(state, job_id) {
-        let message = format!("the standard input of job {job_id} is gone");
-        let hint = "run it again, with its input";
-        return Err(refusal(
-            Code::FailedPrecondition,
-            ErrorReason::InputGone,
-            message,
-            hint,
-        ));
-    }
-    Ok(())
+    let (source, hint) = if specs.takes_input(state, job_id) {
+        ("standard input", "run it again, with its input")
+    } else if specs.has_terminal(state, job_id) {
+        ("terminal", "run it again with `millgrid run --tty`")
+    } else {
+        return Ok(());
+    };
+
+    Err(refusal(
+        Code::FailedPrecondition,
+        ErrorReason::InputGone,
+        format!("the {source} of job {job_id} is gone"),
+        hint,
+    ))
 }
 
 /// The tasks that a retry names, or else those whose twins in the jobs of `wait_again_for` run again. Empty means all.

@@ -717,6 +717,13 @@ fn check_repeatable(spec: &JobSpec) -> Result<(), Refusal> {
             "leave out `--at`",
         ));
     }
+    if spec.terminal.is_some() {
+        return Err(invalid(
+            "terminal",
+            "a scheduled job has no terminal",
+            "open a shell in its running task with `millgrid task exec JOB`",
+        ));
+    }
     if spec.takes_input {
         return Err(invalid(
             "takes_input",

@@ -69,8 +69,9 @@ impl Execs {
     ) -> Result<(), Refusal> {
         check(&request)?;
         let is_start = matches!(request.step, Some(Step::Start(_)));
+        let is_attach = matches!(&request.step, Some(Step::Start(start)) if start.attach);
         let (target, LogLocation { key, session, .. }) =
-            locate(context.state(), &request, is_start)?;
+            locate(context.state(), &request, is_start && !is_attach)?;
         let stream = sessions.stream_of(session).ok_or_else(no_answer)?;
         let port = if let Some(Step::Start(start)) = &request.step {
             start.forward_port
@@ -117,6 +118,8 @@ impl Execs {
             });
             let target = if port > 0 {
                 format!("{target} port {port}")
+            } else if is_attach {
+                format!("{target} terminal")
             } else {
                 target
             };
@@ -260,7 +263,17 @@ fn check(request: &ExecTaskRequest) -> Result<(), Refusal> {
             ))
         }
         Some(Step::Start(start))
+            if start.attach && (start.forward_port > 0 || !start.command.is_empty()) =>
+        {
+            Err(invalid(
+                "attach",
+                "the task's own terminal has no other command and no port",
+                "give only one of them",
+            ))
+        }
+        Some(Step::Start(start))
             if start.forward_port == 0
+                && !start.attach
                 && start
                     .command
                     .first()
@@ -282,11 +295,12 @@ fn check(request: &ExecTaskRequest) -> Result<(), Refusal> {
     }
 }
 
-/// The task's name, and where its attempt is. A command's last output may be read after the attempt has ended.
+/// The task's name, and where its attempt is. The last output of a command or a terminal may be read after the
+/// attempt has ended.
 fn locate(
     state: &State,
     request: &ExecTaskRequest,
-    is_start: bool,
+    must_be_running: bool,
 ) -> Result<(String, LogLocation), Refusal> {
     let job = request.job_id;
     let not_running = |what: &str| {
@@ -318,7 +332,9 @@ fn locate(
         .ok_or_else(|| refusal::task_not_found(job, index))?;
     let name = format!("task {job}.{index}");
     match state.logs(job, ordinal, request.attempt) {
-        Some(place) if !(is_start && place.ended) && state.session(place.session).is_some() => {
+        Some(place)
+            if !(must_be_running && place.ended) && state.session(place.session).is_some() =>
+        {
             Ok((name, place))
         }
         _ => Err(not_running(&name)),

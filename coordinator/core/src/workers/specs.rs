@@ -108,6 +108,13 @@ impl Specs {
             .and_then(|spec| spec.job.spec.as_ref())
             .is_some_and(|spec| spec.takes_input)
     }
+
+    /// Whether the task of a job runs on its submitter's terminal.
+    pub(crate) fn has_terminal(&mut self, state: &State, job: u64) -> bool {
+        self.of(state, job)
+            .and_then(|spec| spec.job.spec.as_ref())
+            .is_some_and(|spec| spec.terminal.is_some())
+    }
 }
 
 impl Spec {

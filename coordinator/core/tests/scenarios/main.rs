@@ -40,6 +40,7 @@ mod sample;
 mod schedules;
 mod streams;
 mod task_calls;
+mod terminals;
 mod users;
 mod watches;
 mod workers;
