@@ -23,7 +23,9 @@ use cli_base::{
     },
 };
 use proto::v1::Job;
-use submission::{fetch_directory, image, missing_file, send, stdin, workload::Workload};
+use submission::{
+    fetch_directory, image, missing_file, missing_terminal, send, stdin, workload::Workload,
+};
 
 use super::{job::fetch, wait};
 
@@ -215,13 +217,23 @@ async fn wait_to_end(job: &Job, grid: &client::Grid, context: &Context) -> Resul
     let waiting = wait::for_job(grid, job.id, |changed| progress.see(changed));
 
     tokio::select! {
-        ended = interruptible(job, grid, context, waiting) => ended,
+        ended = interruptible(wait::interrupt(), job, grid, context, waiting) => ended,
         never = task_reports::tell(grid, &job_ids, context) => match never {},
     }
 }
 
 /// Prints a job's output while it runs, and returns the ended job.
 pub async fn follow_to_end(
+    job: &Job,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<Job, Failure> {
+    follow_until(wait::interrupt(), job, grid, context).await
+}
+
+/// Like [`follow_to_end`], with `interrupt` in place of Ctrl-C.
+pub async fn follow_until(
+    interrupt: impl Future<Output = ()>,
     job: &Job,
     grid: &client::Grid,
     context: &Context,
@@ -243,14 +255,15 @@ pub async fn follow_to_end(
         // The watch doesn't carry the job's failures.
         context::job(grid, watched.id).await
     };
-    let ended = interruptible(job, grid, context, following).await;
+    let ended = interruptible(interrupt, job, grid, context, following).await;
 
     status::finish(&status_line);
     ended
 }
 
-/// Runs `waiting`, and meanwhile warns if the job is blocked. Ctrl-C and `--timeout` end only the wait, not the job.
+/// Runs `waiting`, and meanwhile warns if the job is blocked. `interrupt` and `--timeout` end only the wait, not the job.
 async fn interruptible<T>(
+    interrupt: impl Future<Output = ()>,
     job: &Job,
     grid: &client::Grid,
     context: &Context,
@@ -259,7 +272,7 @@ async fn interruptible<T>(
     let job_ids = [job.id];
     tokio::select! {
         ended = waiting => ended.map_err(|failure| wait::still_going(failure, &job_ids)),
-        () = wait::interrupt() => Err(wait::interrupted(&job_ids)),
+        () = interrupt => Err(wait::interrupted(&job_ids)),
         never = blocked::tell(grid, &job_ids, context) => match never {},
     }
 }
@@ -280,6 +293,7 @@ pub async fn report_end(job: &Job, grid: &client::Grid, context: &Context) -> Re
     }
 
     missing_file::hint(job, grid, context).await;
+    missing_terminal::hint(job, grid, context).await;
     advice::tell(job, grid, context).await;
     Ok(Outcome::of_job(job).exit_code())
 }

@@ -1,5 +1,6 @@
 //! `millgrid task exec`: a command or a shell beside a running task.
 
+pub mod attach;
 pub mod forward;
 pub mod rsh;
 
@@ -162,7 +163,7 @@ impl RemoteCommand {
                 .filter(|_| self.has_terminal)
                 .unwrap_or_default(),
             from_node,
-            forward_port: 0,
+            ..ExecStart::default()
         };
         self.begin(start).await
     }

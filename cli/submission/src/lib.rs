@@ -14,6 +14,7 @@ pub mod fetch_directory;
 pub mod image;
 pub mod job_file;
 pub mod missing_file;
+pub mod missing_terminal;
 mod mistakes;
 mod needs;
 mod nodes;

@@ -71,6 +71,7 @@ pub const SUMMARIES: &[Summary] = &[
         commands: &["run"],
         options: &[JOB_OPTIONS, &[
             brief("fetch", "Download the files of --out when the job ends"),
+            brief("tty", "Run on a terminal, for a shell or a debugger"),
             brief("forward", "Reach a port of the task, e.g. for Jupyter"),
             brief("no-stdin", "Don't pass standard input to the task"),
         ]],

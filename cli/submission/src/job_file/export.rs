@@ -83,6 +83,9 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     {
         notes += "# The job always started in its image's WORKDIR. If that is `/`, or with inputs or outputs, set `chdir`.\n";
     }
+    if spec.terminal.is_some() {
+        notes += "# The job ran on a terminal. A job from this file has none.\n";
+    }
     if spec.own_exit_code {
         notes += "# At its memory limit the job lost only its largest process. A job from this file is killed whole.\n";
     }
