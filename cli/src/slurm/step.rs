@@ -5,6 +5,7 @@ mod mpi;
 mod processes;
 mod remote;
 mod settings;
+mod signals;
 mod streams;
 mod variables;
 
@@ -27,7 +28,10 @@ use super::{
     batch::{self, BatchRequest, Script, Streams},
     pattern,
 };
-use crate::commands::run;
+use crate::commands::{
+    run::mirror::{Mirror, MirrorOptions, TaskInput},
+    task::attach,
+};
 
 /// The signal that steps get before the time limit, and how long before: `USR2@90`.
 pub const SIGNAL: &str = "SLURM_STEP_SIGNAL";
@@ -104,10 +108,24 @@ pub fn inside(words: Vec<String>) -> Result<StepOutcome, Failure> {
 
 fn start(mut given: ParsedArgs) -> Result<u8, Failure> {
     let command = command(&mut given)?;
-    let settings = Settings::take(&mut given).map_err(OptionError::into_failure)?;
+    let has_terminal = takes_terminal(&mut given);
+    let mut settings = Settings::take(&mut given).map_err(OptionError::into_failure)?;
+    if has_terminal {
+        // As in Slurm, the other processes get `/dev/null`.
+        settings.only = [Some(0); 3];
+    }
+
     let allocation = Allocation::of_environment();
     // The locks mark the step's nodes as busy until it ends.
     let (layout, locks) = allocation.place(&mut given)?;
+    let is_local = layout
+        .nodes
+        .iter()
+        .all(|node| node.rank == allocation.own_rank);
+    if has_terminal && !is_local {
+        return Err(Failure::usage("", "--pty works only on this node")
+            .hint("open a shell on another one with `millgrid task exec JOB.RANK`"));
+    }
     if given.flag("test-only") {
         tell!("srun: the step could start now");
         return Ok(0);
@@ -133,7 +151,7 @@ fn start(mut given: ParsedArgs) -> Result<u8, Failure> {
             members.push(remote::member(&step, position)?);
         }
     }
-    let broadcasts = !matches!(members.as_slice(), [Member::Rank(_)]);
+    let broadcasts = !has_terminal && !matches!(members.as_slice(), [Member::Rank(_)]);
     match members.as_slice() {
         [Member::Rank(rank)] if locks.is_empty() => processes::run_one(&step, *rank),
         _ => processes::supervise(&step, members, broadcasts),
@@ -210,16 +228,27 @@ impl JobStep {
     }
 }
 
+/// Takes `--pty`, and returns whether it applies. Without a terminal, Slurm prints this error and runs the command anyway.
+fn takes_terminal(given: &mut ParsedArgs) -> bool {
+    if !given.flag("pty") {
+        return false;
+    }
+    if !attach::is_possible() {
+        tell!("srun: error: Not using a pseudo-terminal, disregarding --pty option");
+        return false;
+    }
+
+    // A label would put a pipe between the process and its terminal.
+    given.pass("label");
+    true
+}
+
 fn command(given: &mut ParsedArgs) -> Result<Vec<String>, Failure> {
-    if ["pty", "multi-prog"]
-        .into_iter()
-        .any(|name| given.flag(name))
-    {
-        return Err(Failure::usage(
-            "",
-            "--pty and --multi-prog are not supported: a task has no terminal, and runs one program",
-        )
-        .hint("`millgrid logs -f` shows what a task writes"));
+    if given.flag("multi-prog") {
+        return Err(
+            Failure::usage("", "--multi-prog is not supported: a step runs one program")
+                .hint("run a script that chooses the program by `$SLURM_PROCID`"),
+        );
     }
     let is_own = |id: &String| {
         ["SLURM_JOB_ID", "MILLGRID_JOB_ID"]
@@ -258,7 +287,10 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
         .next()
         .unwrap_or_default()
         .to_owned();
+    let has_terminal = takes_terminal(&mut given);
+    let quits_on_interrupt = given.flag("quit-on-interrupt") | given.flag("disable-status");
     let mut passed = Vec::from_iter(given.flag("label").then(|| "--label".to_owned()));
+    passed.extend(has_terminal.then(|| "--pty".to_owned()));
     for option in ["mpi", "distribution", "kill-on-bad-exit", "wait"] {
         passed.extend(
             given
@@ -272,6 +304,11 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
         .and_then(|text| slurm::signal(text).ok());
     let mut asked = BatchRequest::new(&mut given, &name, Streams::Mirrored)?;
     given.finish("srun", "unbuffered quiet verbose cpu-bind");
+    if has_terminal {
+        // A job with a terminal has one attempt, even with `--requeue` or `--signal`.
+        asked.setup.requeue = false;
+        asked.options.requeue_exit = None;
+    }
     // Several processes are a step of their own, which needs this program on the worker too.
     let body = match asked.processes {
         1 if !passed.iter().any(|word| word == "--label") => {
@@ -308,5 +345,17 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
     if tests {
         return batch::test("srun", built, context).await;
     }
-    run::mirror(built, context).await
+
+    let options = MirrorOptions {
+        request_id: None,
+        input: if has_terminal {
+            TaskInput::Terminal
+        } else {
+            TaskInput::Piped
+        },
+        ports: Vec::new(),
+        handles_signals: false,
+    };
+    let mirror = Mirror::submit(built, options, context).await?;
+    signals::follow(&mirror, quits_on_interrupt, context).await
 }
