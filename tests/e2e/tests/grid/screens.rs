@@ -3,6 +3,8 @@
 //! Times, dates and the machine's sizes differ from run to run, and with them the widths of columns. So the files have the
 //! screens as they were recorded, and the comparison leaves these out.
 
+mod tty;
+
 use std::{fs, path::Path};
 
 use e2e::{CommandLine, Grid, Options, until};
