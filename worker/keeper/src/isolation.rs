@@ -5,5 +5,6 @@ pub(crate) mod alias;
 pub(crate) mod cgroup;
 pub(crate) mod confinement;
 pub mod own_cgroup;
+pub(crate) mod rights;
 pub(crate) mod sandbox;
 pub(crate) mod user;

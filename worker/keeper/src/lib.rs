@@ -38,6 +38,7 @@ pub use isolation::{
     alias::probe_alias,
     cgroup::delegated_service,
     own_cgroup,
+    rights::{Rights, TaskIds},
     sandbox::{
         Support, TEMPORARY, TEMPORARY_MODE, gpu_nodes, mount_points, probe, probe_overlay, seal,
     },

@@ -118,7 +118,7 @@ pub(crate) struct Watched {
     pub main: i32,
     pub tag: Option<TaskTag>,
     pub key: Key,
-    /// The task's user; 0: the keeper's.
+    /// The user that identifies the task's sockets; 0 if the task shares the keeper's or a person's.
     pub user: u32,
     /// The memory limit; 0: none.
     pub limit_mib: u64,
@@ -225,6 +225,7 @@ impl ProcessTable {
             sandboxes: true,
             mounts: true,
             volumes: true,
+            accounts: true,
         }));
 
         self.feed_on();
@@ -413,7 +414,7 @@ impl ProcessTable {
                 main: *pid,
                 tag: running.tag,
                 key: *key,
-                user: running.spawn.user(),
+                user: running.spawn.private_user(),
                 limit_mib: running.memory_mib,
                 own_exit_code: running.spawn.own_exit_code,
                 disk: running.disk.clone(),

@@ -37,7 +37,7 @@ struct Socket {
 /// Connects over loopback, by IPv4 or else by IPv6.
 pub(super) fn connect(task: &Watched, port: u16) -> io::Result<TcpStream> {
     let sockets = sockets_on(task.main, port)?;
-    // A task that shares the worker's user is known only by its processes.
+    // A task that runs as the worker, or under a person's account, is known only by its processes.
     let held = (task.user == 0).then(|| inodes_of(task));
     let is_own = |socket: &Socket| {
         held.as_ref().map_or(socket.user == task.user, |held| {
@@ -180,7 +180,7 @@ fn confirm(
         };
         let is_unchanged = listeners_for(&sockets, target.ip()) == *listeners;
         // A debugger closes its listener as soon as it has accepted one connection.
-        // Until the connection is accepted, or if tasks run as the worker, it is enough that the listeners are
+        // Until the connection is accepted, or if the task has no private user, it is enough that the listeners are
         // unchanged.
         let is_own = match (peer.inode, task.user) {
             (0, _) => is_unchanged,

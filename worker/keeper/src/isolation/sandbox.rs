@@ -26,7 +26,7 @@ use std::{
 };
 
 pub use devices::gpu_nodes;
-use firewall::Firewall;
+use firewall::{BlockedUsers, Firewall};
 pub(crate) use instance::{Occupant, Sandbox, Tenant, bound_capabilities};
 pub use mounts::{TEMPORARY, TEMPORARY_MODE, mount_points};
 pub use overlay::probe_overlay;
@@ -87,8 +87,8 @@ impl protocol::Sandbox {
 #[derive(Default)]
 pub(crate) struct Sandboxes {
     idle: Mutex<Vec<(Arc<Sandbox>, Instant)>>,
-    /// The firewall, shared by the sandboxes that need it, and removed with the last of them.
-    firewall: Mutex<Weak<Firewall>>,
+    /// The firewalls. Each is shared by the sandboxes of the same users, and removed with the last of them.
+    firewalls: Mutex<Vec<Weak<Firewall>>>,
     /// The directory of each fork server's overlay, which is removed after its sandbox.
     server_overlays: Mutex<Vec<(Weak<Sandbox>, PathBuf)>>,
 }
@@ -176,13 +176,21 @@ impl Sandboxes {
         if sandbox.network() != Network::NoMetadata {
             return Ok(None);
         }
-        let users = sandbox.first_user..=sandbox.last_user;
-        let mut known = self.firewall.lock().expect("a panic ends the process");
-        let firewall = match known.upgrade().filter(|firewall| firewall.users == users) {
-            Some(firewall) => firewall,
-            None => Arc::new(Firewall::install(users).map_err(during("add a table to nftables"))?),
-        };
-        *known = Arc::downgrade(&firewall);
+
+        let users = BlockedUsers::of(sandbox);
+        let mut known = self.firewalls.lock().expect("a panic ends the process");
+        known.retain(|firewall| firewall.strong_count() > 0);
+        let shared = known
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|firewall| firewall.users == users);
+        if shared.is_some() {
+            return Ok(shared);
+        }
+
+        let firewall = Firewall::install(users).map_err(during("add a table to nftables"))?;
+        let firewall = Arc::new(firewall);
+        known.push(Arc::downgrade(&firewall));
         Ok(Some(firewall))
     }
 

@@ -87,6 +87,7 @@ impl Prepared {
             return Err(StartError::not_found("the command is empty"));
         };
 
+        spawn.check_account().map_err(StartError::not_started)?;
         let isolation = Isolation::of(spawn.isolation.as_ref());
         let has_image = spawn
             .sandbox()

@@ -19,6 +19,7 @@ use libc::{STDERR_FILENO, STDIN_FILENO, STDOUT_FILENO};
 
 use crate::{
     fork_servers::CONTROL,
+    isolation::rights::Rights,
     start::{
         error::{SpawnStep, StartError},
         prepare::Prepared,
@@ -139,12 +140,20 @@ pub(crate) fn spawn(
 
     // SAFETY: written by the new process, behind the compiler's back, before this thread went on.
     let failed = unsafe { ptr::read_volatile(&setup.failed) };
-    let failure = failed.map(|FailedStep { step, errno }| {
-        let command = String::from_utf8_lossy(prepared.command());
-        let directory = prepared.directory.to_string_lossy();
-        StartError::of_step(&command, &directory, step, errno)
-    });
+    let failure = failed.map(|failed| explain(prepared, failed));
     Ok(Spawned { pid, failure })
+}
+
+/// Describes a failed step. That may read the task's program, so it is done with the task's permissions.
+fn explain(prepared: &Prepared, FailedStep { step, errno }: FailedStep) -> StartError {
+    let _rights = match Rights::of_task(prepared.isolation.ids()) {
+        Ok(rights) => rights,
+        Err(error) => return StartError::cannot_make("process", error),
+    };
+
+    let command = String::from_utf8_lossy(prepared.command());
+    let directory = prepared.directory.to_string_lossy();
+    StartError::of_step(&command, &directory, step, errno)
 }
 
 /// The arguments of a new process, and the place where it leaves its failure for the keeper.

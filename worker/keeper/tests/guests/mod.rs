@@ -58,8 +58,7 @@ fn a_guest_has_the_isolation_of_its_task_and_ends_with_it() {
             2,
             Some(TaskIsolation {
                 user: USER,
-                sandbox: None,
-                alias: None,
+                ..TaskIsolation::default()
             }),
         ),
     ] {
@@ -183,8 +182,7 @@ fn a_task_is_charged_for_the_parts_of_its_job_and_their_daemons() {
         isolation(&keeper, user),
         Some(TaskIsolation {
             user,
-            sandbox: None,
-            alias: None,
+            ..TaskIsolation::default()
         }),
     ] {
         // The rank is a child of the command, a daemon that ends by itself, or one that is killed with the task.

@@ -35,7 +35,7 @@ pub fn isolation(keeper: &Keeper, user: u32) -> Option<TaskIsolation> {
     Some(TaskIsolation {
         user,
         sandbox: Some(sandbox),
-        alias: None,
+        ..TaskIsolation::default()
     })
 }
 

@@ -1,5 +1,7 @@
 //! Processes that have a user of their own, which only root can give them.
 
+mod accounts;
+
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
@@ -35,8 +37,7 @@ pub fn start() -> Option<Keeper> {
 fn isolation(user: u32) -> Option<TaskIsolation> {
     Some(TaskIsolation {
         user,
-        sandbox: None,
-        alias: None,
+        ..TaskIsolation::default()
     })
 }
 

@@ -15,6 +15,8 @@ use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
 };
 
+use crate::protocol;
+
 /// The instance's metadata, and the credentials of containers on ECS and EKS.
 const ADDRESSES: [IpAddr; 5] = [
     IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254)),
@@ -34,12 +36,34 @@ const HEADER_LEN: usize = 16;
 /// The rules, for as long as this lives.
 #[derive(Debug)]
 pub(super) struct Firewall {
-    pub users: RangeInclusive<u32>,
+    pub users: BlockedUsers,
     pub owner: OwnedFd,
 }
 
+/// The users to whom a firewall closes the addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct BlockedUsers {
+    private: RangeInclusive<u32>,
+    /// The user of an account; 0: none. The rules can't tell its task from its logins, so they block both.
+    account: u32,
+}
+
+impl BlockedUsers {
+    pub fn of(sandbox: &protocol::Sandbox) -> Self {
+        Self {
+            private: sandbox.first_user..=sandbox.last_user,
+            account: sandbox.account_user,
+        }
+    }
+
+    fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u32>> {
+        let account = (self.account != 0).then_some(self.account..=self.account);
+        std::iter::once(self.private.clone()).chain(account)
+    }
+}
+
 impl Firewall {
-    pub fn install(users: RangeInclusive<u32>) -> io::Result<Firewall> {
+    pub fn install(users: BlockedUsers) -> io::Result<Firewall> {
         let socket = socket_with(
             AddressFamily::NETLINK,
             SocketType::RAW,
@@ -64,13 +88,15 @@ impl Firewall {
                 &[table.clone(), name(3, CHAIN), hook, name(7, "filter")],
             ),
         ];
-        for address in ADDRESSES {
-            let rule = [
-                table.clone(),
-                name(2, CHAIN),
-                nested(4, &rule(address, &users)),
-            ];
-            requests.push(request(libc::NFT_MSG_NEWRULE, &rule));
+        for range in users.ranges() {
+            for address in ADDRESSES {
+                let rule = [
+                    table.clone(),
+                    name(2, CHAIN),
+                    nested(4, &rule(address, &range)),
+                ];
+                requests.push(request(libc::NFT_MSG_NEWRULE, &rule));
+            }
         }
         let edge = |kind| message(kind, 0, &[0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8]);
         let batch = [

@@ -14,6 +14,7 @@ use rustix::process::{chroot, fchdir};
 
 use super::{Firewall, Init, STACK_LEN, Sandbox, Tenant, Work, checked, during, restrict};
 use crate::{
+    isolation::sandbox::firewall::BlockedUsers,
     protocol::SavedSandbox,
     start::spawn::Stack,
     system::signals,
@@ -52,7 +53,7 @@ impl Sandbox {
             .transpose()?;
         let firewall = owner.map(|owner| {
             Arc::new(Firewall {
-                users: sandbox.first_user..=sandbox.last_user,
+                users: BlockedUsers::of(&sandbox),
                 owner,
             })
         });
