@@ -29,7 +29,7 @@ pub struct Account {
 }
 
 impl Account {
-    /// The job's user, or else the image's, or else root. `None`: the task keeps the number that it has on the machine.
+    /// The job's user, or else the image's, or else root or the user to whom its script changes. `None`: the task keeps the number that it has on the machine.
     pub fn choose(
         tree: &Path,
         config: &Config,
@@ -45,17 +45,43 @@ impl Account {
             is_default,
             ..Self::find(tree, if is_default { "0" } else { config.user() })?
         };
-        let words = command
+        if is_default && !can_alias {
+            return Ok(None);
+        }
+        if account.alias.user != 0 {
+            return Ok(Some(account));
+        }
+
+        let restart = command
             .iter()
             .flat_map(|text| str::from_utf8(text))
-            .flat_map(str::split_whitespace);
-        let restarts = || {
-            words
-                .take(CHECKED_WORDS)
-                .any(|word| restarts_as_user(tree, config, word))
+            .flat_map(str::split_whitespace)
+            .take(CHECKED_WORDS)
+            .find_map(|word| restart_line(tree, config, word));
+        Ok(match restart {
+            None => Some(account),
+            Some(line) if can_alias => Self::named_in(tree, &line),
+            Some(_) => None,
+        })
+    }
+
+    /// The user to whom a [restart](restart_line) changes; `None` unless it names one of the image's, other than root.
+    fn named_in(tree: &Path, line: &str) -> Option<Self> {
+        let is_switcher = |word: &str| USER_SWITCHERS.iter().any(|name| word.ends_with(name));
+        let is_listed = |word: &str| {
+            let user = word.split_once(':').map_or(word, |(user, _)| user);
+            !user.is_empty() && row(tree, USERS, user).is_some()
         };
-        let avoids_root = (is_default && !can_alias) || (account.alias.user == 0 && restarts());
-        Ok((!avoids_root).then_some(account))
+
+        let wanted = line
+            .split([' ', '\t', '=', '"', '\''])
+            .filter(|word| !word.is_empty())
+            .skip_while(|word| !is_switcher(word))
+            .take_while(|word| !names_script(word))
+            .take(CHECKED_WORDS)
+            .find(|word| is_listed(word))?;
+        let account = Self::find(tree, wanted).ok()?;
+        (account.alias.user != 0).then_some(account)
     }
 
     /// Looks `USER[:GROUP]` up in a root. A number without an entry has group 0, as with Docker.
@@ -97,13 +123,11 @@ impl Account {
     }
 }
 
-/// Whether a program is a script that, as root, starts itself again as another user, like the entrypoints of databases. Root's
+/// The line by which a script, as root, starts itself again as another user, like the entrypoints of databases. Root's
 /// changes of user have no effect here, so it would do that for ever.
-fn restarts_as_user(tree: &Path, config: &Config, program: &str) -> bool {
-    let is_restart = |line: &str| {
-        let has_any = |words: &[&str]| words.iter().any(|word| line.contains(word));
-        has_any(&USER_SWITCHERS) && has_any(&["$0", "${0}", "BASH_SOURCE"])
-    };
+fn restart_line(tree: &Path, config: &Config, program: &str) -> Option<String> {
+    let is_restart =
+        |line: &str| USER_SWITCHERS.iter().any(|name| line.contains(name)) && names_script(line);
     let directories = config
         .search_path()
         .split(':')
@@ -111,9 +135,17 @@ fn restarts_as_user(tree: &Path, config: &Config, program: &str) -> bool {
         .chain([config.directory()]);
     let mut found = directories
         .filter_map(|directory| read(tree, &Path::new(directory).join(program), SCRIPT_BYTES));
-    found
-        .next()
-        .is_some_and(|script| script.lines().any(is_restart))
+
+    let script = found.next()?;
+    let line = script.lines().find(|line| is_restart(line))?;
+    Some(line.to_owned())
+}
+
+/// Whether a piece of a shell script refers to the script itself.
+fn names_script(text: &str) -> bool {
+    ["$0", "${0}", "BASH_SOURCE"]
+        .iter()
+        .any(|word| text.contains(word))
 }
 
 /// The first fields of the line with this name or number.
@@ -139,4 +171,47 @@ fn read(tree: &Path, file: &Path, max_bytes: u64) -> Option<String> {
 /// The highest number means "unchanged" to the kernel.
 fn number(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_script_that_restarts_itself_starts_as_the_user_that_it_names() {
+        let folder = tempfile::tempdir().unwrap();
+        let tree = folder.path();
+        fs::create_dir(tree.join("etc")).unwrap();
+        let users = "root:x:0:0::/root:/bin/sh\npostgres:x:70:71::/:/bin/sh\n";
+        fs::write(tree.join(USERS), users).unwrap();
+        fs::write(tree.join(GROUPS), "data:x:9:\n").unwrap();
+
+        let postgres = |group: u32| Some(("postgres", 70, group));
+        for (line, expected) in [
+            (r#"exec gosu postgres "$BASH_SOURCE" "$@""#, postgres(71)),
+            (r#"exec /sbin/su-exec 'postgres:data' "$0""#, postgres(9)),
+            (r#"exec setpriv --reuid=70 --regid=71 "$0""#, postgres(71)),
+            (r#"exec runuser -u postgres -- "$0""#, postgres(71)),
+            (r#"exec chroot --userspec=postgres / "$0""#, postgres(71)),
+            (r#"exec gosu "$name" "$0" postgres"#, None),
+            (r#"exec gosu absent "$0""#, None),
+            (r#"exec gosu root "$0""#, None),
+            ("exec gosu postgres psql", Some(("root", 0, 0))),
+        ] {
+            fs::write(tree.join("start"), format!("#!/bin/sh\n{line}\n")).unwrap();
+            let command = [Bytes::from_static(b"/start")];
+
+            let account =
+                Account::choose(tree, &Config::default(), &Image::default(), &command, true);
+            let account = account.unwrap();
+            let chosen = account
+                .as_ref()
+                .map(|one| (one.name.as_str(), one.alias.user, one.alias.group));
+            assert_eq!(chosen, expected, "{line}");
+        }
+    }
 }
