@@ -16,6 +16,7 @@ use crate::machine::gpus::Inventory;
 pub use crate::{
     image::{EcrRule, Mirror, MountRule, Settings as ImageSettings},
     isolation::{
+        accounts::AccountNames,
         sandbox::{Mode as SandboxMode, SandboxSettings},
         task_user::closed_above,
         users::TaskUsers,
@@ -53,6 +54,8 @@ pub struct Config {
     pub address: Option<IpAddr>,
     /// The users that tasks run as.
     pub task_users: TaskUsers,
+    /// The owners whose tasks run under a Unix account.
+    pub task_accounts: AccountNames,
     /// The sandbox settings of tasks.
     pub sandbox: SandboxSettings,
     /// The allowed registries and the size of the image store.

@@ -58,7 +58,7 @@ use crate::{
     credentials::{RunningAttempt, TaskCredentials},
     environment::Environments,
     image::Images,
-    isolation::users::Users,
+    isolation::{accounts::Accounts, users::Users},
     keeper::Keeper,
     logs::{cloudwatch::TaskLogs, spools::Spools, unstored::UnstoredLogs},
     machine::{self, disks::Disks, gpus::watch::Reading, headroom::Headroom},
@@ -152,6 +152,8 @@ struct Agent {
     credentials: TaskCredentials,
     /// The pool of user ids; none: tasks run as the worker.
     users: Option<Users>,
+    /// `None` without `users`.
+    accounts: Option<Arc<Accounts>>,
     /// `None`: tasks run without a sandbox.
     sandbox: Option<protocol::Sandbox>,
     images: Arc<Images>,
@@ -162,6 +164,7 @@ struct Agent {
     /// Whether the keeper supports images; earlier releases don't.
     keeper_knows_images: bool,
     keeper_knows_mounts: bool,
+    keeper_knows_accounts: bool,
     old_keeper: contact::OldKeeper,
     outdated_session: Option<u64>,
     /// Fork servers that this keeper knows.

@@ -29,7 +29,7 @@ use bytes::Bytes;
 use proto::v1::{self, JobSpec, StartNode};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use walkdir::WalkDir;
-use worker_keeper::protocol::TaskIsolation;
+use worker_keeper::{TaskIds, protocol::TaskIsolation};
 
 use crate::{
     attempt::{
@@ -129,12 +129,12 @@ impl StartTime {
 }
 
 /// Adds a warning to the log of an ended node other than node 0, if it has written to its checkpoint directory.
-pub fn warn_of_checkpoint(directory: &Path, path: &str, user: u32) -> io::Result<()> {
+pub fn warn_of_checkpoint(directory: &Path, path: &str, user: &TaskIds) -> io::Result<()> {
     let Some(start) = StartTime::of(directory) else {
         return Ok(());
     };
     let has_written = {
-        let _rights = Rights::of(user)?;
+        let _rights = Rights::of_task(user)?;
         let entries = WalkDir::new(directory.join(WORK).join(path))
             .follow_root_links(false)
             .into_iter();

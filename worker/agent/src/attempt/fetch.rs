@@ -24,6 +24,7 @@ use crate::{
     environment::{self, Environments, Request},
     files,
     image::ImageRequest,
+    isolation::task_user::TaskUser,
     node::Place,
     stage::{
         ResolvedOutput, StageFailure,
@@ -169,9 +170,10 @@ impl Fetch {
         let may_resume = self.task.key.attempt > 1;
         let checkpoint = spec.checkpoint.as_ref().filter(|_| may_resume);
 
+        let task_user = self.paths.task_user.as_ref();
         let filled = FilledDirectory {
             directory: self.paths.directory.clone(),
-            user: self.paths.task_user.as_ref().map_or(0, |user| user.user()),
+            user: task_user.map(TaskUser::ids).unwrap_or_default(),
             outputs,
             project,
             resumed: checkpoint.map(|checkpoint| PathBuf::from(&checkpoint.path)),

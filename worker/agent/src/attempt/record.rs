@@ -7,7 +7,7 @@ use prost::Message;
 use proto::v1;
 use tokio::{sync::watch, task::AbortHandle};
 use worker_core::{Key, Task};
-use worker_keeper::protocol;
+use worker_keeper::{TaskIds, protocol};
 
 use crate::{
     attempt::{
@@ -18,6 +18,7 @@ use crate::{
     },
     environment::Environment,
     image,
+    isolation::task_user::TaskUser,
     node::Place,
     stage::streaming::Streamer,
 };
@@ -205,9 +206,12 @@ pub struct AttemptMemo {
     /// The exit code that asks for a requeue, from the job's spec.
     #[prost(uint32, tag = "241")]
     pub requeue_exit: u32,
-    /// The user that owns the attempt's processes and files; 0: the worker's own.
+    /// The attempt's private ID; 0: it runs as the worker. [`Self::ids`] has the user of its processes and files.
     #[prost(uint32, tag = "5")]
     pub user: u32,
+    /// The account under which the attempt runs, if any.
+    #[prost(message, optional, tag = "750")]
+    pub account: Option<protocol::Account>,
     /// Whether the standard output is a function's result: reported with the attempt's end, and kept from CloudWatch.
     #[prost(bool, tag = "6")]
     pub answers: bool,
@@ -233,7 +237,7 @@ pub struct AttemptMemo {
 
 impl AttemptMemo {
     /// The facts that are known at the grant.
-    pub fn new(task: &Task, plan: &Plan, user: u32) -> Self {
+    pub fn new(task: &Task, plan: &Plan, task_user: Option<&TaskUser>) -> Self {
         let spec = plan.spec();
         let owner = if spec.outputs.is_empty() {
             String::new()
@@ -244,7 +248,8 @@ impl AttemptMemo {
         Self {
             resources: Some(task.resources),
             index: task.index,
-            user,
+            user: task_user.map_or(0, TaskUser::user),
+            account: task_user.and_then(TaskUser::account),
             owner,
             checkpoint: spec.checkpoint.clone(),
             requeue_exit: spec.requeue_exit,
@@ -254,6 +259,11 @@ impl AttemptMemo {
             nodes: spec.nodes,
             ..Self::default()
         }
+    }
+
+    /// The user and the groups of the attempt's processes, with whose permissions its files are read.
+    pub fn ids(&self) -> TaskIds {
+        TaskIds::new(self.user, self.account.as_ref())
     }
 
     /// Whether the attempt with this key is a node of a multi-node job other than node 0.

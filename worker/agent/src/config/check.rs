@@ -9,11 +9,12 @@ use std::{
 
 use client::JoinToken;
 use proto::{sizes, v1::Capacity};
+use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::{
     config::{
-        Config, MountRule, Parameters, SandboxMode, SandboxSettings, TaskUsers, closed_above,
-        container, downloads,
+        AccountNames, Config, MountRule, Parameters, SandboxMode, SandboxSettings, TaskUsers,
+        closed_above, container, downloads,
         keys::{Identity, Keys},
         log_group,
     },
@@ -274,6 +275,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
         "state_dir",
         written.state_dir.ok_or(Problem::Missing("state_dir"))?,
     )?;
+    check_executable(&state_dir)?;
     let scratch = make(
         "scratch",
         written.scratch.unwrap_or_else(|| state_dir.join("scratch")),
@@ -283,6 +285,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
             key: "task_users",
             problem,
         })?;
+    let task_accounts = task_accounts(&written.task_accounts.unwrap_or_default(), task_users)?;
     let secrets_dir = written.secrets_dir.unwrap_or_else(|| SECRETS.into());
     if task_users != TaskUsers::Worker {
         check_mounts(&images.mounts, [&state_dir, &secrets_dir])?;
@@ -363,6 +366,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
         multi_node: written.multi_node.unwrap_or(false),
         address: written.address,
         task_users,
+        task_accounts,
         sandbox,
         images,
         input_servers,
@@ -455,6 +459,38 @@ fn check_mounts(rules: &[MountRule], hidden: [&Path; 2]) -> Result<(), Problem> 
     );
     Err(Problem::Value {
         key: "mounts",
+        problem,
+    })
+}
+
+fn task_accounts(entries: &[String], task_users: TaskUsers) -> Result<AccountNames, Problem> {
+    let invalid = |problem: String| Problem::Value {
+        key: "task_accounts",
+        problem,
+    };
+
+    if !entries.is_empty() && task_users == TaskUsers::Worker {
+        let problem =
+            "it needs task users; start the worker as root, without `task_users = \"none\"`";
+        return Err(invalid(problem.to_owned()));
+    }
+    AccountNames::read(entries).map_err(invalid)
+}
+
+/// Checks that programs can be started from the state directory, which holds the scripts, images and environments of tasks.
+fn check_executable(state_dir: &Path) -> Result<(), Problem> {
+    let is_noexec =
+        statvfs(state_dir).is_ok_and(|disk| disk.f_flag.contains(StatVfsMountFlags::NOEXEC));
+    if !is_noexec {
+        return Ok(());
+    }
+
+    let problem = format!(
+        "`{}` is mounted with `noexec`, so no script could run there; choose another directory, or remount it with `exec`",
+        state_dir.display()
+    );
+    Err(Problem::Value {
+        key: "state_dir",
         problem,
     })
 }
@@ -648,6 +684,7 @@ mod tests {
             ("sandbox_writable = ['/']", "sandbox_writable"),
             ("sandbox_writable = ['.']", "absolute"),
             ("sandbox_readable = ['/no/such']", "sandbox_readable"),
+            ("task_accounts = ['token:bob=bob']", "task_users"),
             ("task_processes = 0", "task_processes"),
             ("task_log_size = '1K'", "task_log_size"),
             ("gpus = 'many'", "gpus"),

@@ -81,6 +81,10 @@ pub struct Keys {
     /// picks a range by default.
     #[arg(long)]
     pub task_users: Option<String>,
+    /// Owners whose tasks run under a Unix account of this machine, as `OWNER=ACCOUNT`, e.g. `token:bob=bob`; none by default.
+    #[arg(long, value_delimiter = ',')]
+    #[serde(deserialize_with = "millgrid_config::list::items")]
+    pub task_accounts: Option<Vec<String>>,
     /// Whether tasks run in a sandbox, which needs `task_users`; `auto` by default.
     #[arg(long)]
     pub sandbox: Option<Mode>,

@@ -89,6 +89,6 @@ fn folder(record: &Record) -> Option<Folder> {
     let path = &record.memo.checkpoint.as_ref()?.path;
     Some(Folder {
         path: record.directory.join(WORK).join(path),
-        user: record.memo.user,
+        user: record.memo.ids(),
     })
 }

@@ -287,6 +287,7 @@ impl Agent {
     fn note_keeper_release(&mut self, welcome: &Welcome) {
         self.keeper_knows_images = welcome.images && welcome.volumes;
         self.keeper_knows_mounts = welcome.mounts;
+        self.keeper_knows_accounts = welcome.accounts;
 
         if !keeper::is_outdated(welcome) {
             self.old_keeper = OldKeeper::None;

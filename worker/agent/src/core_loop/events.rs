@@ -131,7 +131,7 @@ impl Agent {
 
         Some(RunningAttempt {
             session: self.session_record.session,
-            user: record.memo.user,
+            user: record.memo.ids().user,
         })
     }
 }

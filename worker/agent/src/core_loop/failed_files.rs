@@ -42,7 +42,7 @@ impl Agent {
         let of_job = results::job_prefix(results::FAILED, &memo.owner, cluster_id, key.job);
         let attempt = FailedAttempt {
             directory,
-            user: memo.user,
+            user: memo.ids(),
             outputs: memo
                 .outputs
                 .iter()

@@ -4,6 +4,7 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use proto::v1::{Cause, Manifest};
 use worker_core::{Input, Key, PublishFailure};
+use worker_keeper::TaskIds;
 
 use super::{Agent, Event, superseded::EarlierOutputs, work::QUICK_FILES};
 use crate::{
@@ -40,7 +41,7 @@ impl Agent {
         let upload = OutputUpload {
             key,
             directory: record.directory.clone(),
-            user: memo.user,
+            user: memo.ids(),
             has_fixed_path: memo.has_fixed_path,
             outputs,
             earlier: earlier_uploads(key, record),
@@ -114,7 +115,7 @@ struct OutputUpload {
     key: Key,
     /// The attempt's directory, above its working directory.
     directory: PathBuf,
-    user: u32,
+    user: TaskIds,
     has_fixed_path: bool,
     outputs: Vec<ResolvedOutput>,
     earlier: EarlierUploads,
@@ -138,7 +139,7 @@ impl OutputUpload {
 
         earlier.staged = StagedFiles::read(&self.directory).map_err(disk_failure)?;
         if self.has_fixed_path {
-            repoint_links(self.directory, self.user)
+            repoint_links(self.directory, self.user.clone())
                 .await
                 .map_err(disk_failure)?;
         }
@@ -151,7 +152,7 @@ impl OutputUpload {
         let manifest = stage
             .stage_out(
                 &work,
-                self.user,
+                &self.user,
                 &self.outputs,
                 earlier,
                 &self.labels,
@@ -190,8 +191,8 @@ fn earlier_uploads(key: Key, record: &Record) -> EarlierUploads {
 }
 
 /// Runs [`fixed_path::repoint_links`] on a blocking thread.
-async fn repoint_links(directory: PathBuf, user: u32) -> io::Result<()> {
-    tokio::task::spawn_blocking(move || fixed_path::repoint_links(&directory, user))
+async fn repoint_links(directory: PathBuf, user: TaskIds) -> io::Result<()> {
+    tokio::task::spawn_blocking(move || fixed_path::repoint_links(&directory, &user))
         .await
         .map_err(io::Error::other)?
 }

@@ -41,11 +41,8 @@ impl Agent {
 
         // An attempt that gets no user needs a record too, to be reported and discarded.
         let assigned = self.assign_user(&task, &plan, &directory);
-        let user = match &assigned {
-            Ok(Some(task_user)) => task_user.user(),
-            Ok(None) | Err(_) => 0,
-        };
-        let memo = AttemptMemo::new(&task, &plan, user);
+        let task_user = assigned.as_ref().ok().and_then(Option::as_ref);
+        let memo = AttemptMemo::new(&task, &plan, task_user);
         self.records
             .insert(key, Record::new(directory.clone(), memo));
         self.spools.open(key);
@@ -100,9 +97,19 @@ impl Agent {
         let has_environment =
             spec.python_environment.is_some() || spec.env.contains_key("MILLGRID_ENV");
         let shares_user = spec.fork_server.is_some() || has_environment;
-        users
-            .assign(&task.job.owner, shares_user, directory)
-            .map(Some)
+
+        // Images and environments pass between root and the task's user, which is safe only with a private one.
+        let needs_private_user = shares_user || spec.image.is_some();
+        let account = match &self.accounts {
+            Some(accounts) if !needs_private_user => accounts.of(&task.job.owner)?,
+            _ => None,
+        };
+
+        let task_user = match account {
+            Some(account) => users.assign_to_account(account, directory)?,
+            None => users.assign(&task.job.owner, shares_user, directory)?,
+        };
+        Ok(Some(task_user))
     }
 
     /// Starts the rest of a preparation: the check of the destinations, the look-up for reuse, and then the fetch.
@@ -236,10 +243,13 @@ impl Agent {
     ) -> Result<(), AttemptError> {
         let ready = result?;
         if ready.image.is_some() && !self.keeper_knows_images {
-            let why = io::Error::other(
-                "its keeper is of an earlier release; drain the worker and restart both",
-            );
-            return Err(prepare::system("run an image", &why));
+            return Err(keeper_cannot("run an image"));
+        }
+
+        let record = self.records.get(&key);
+        let has_account = record.is_some_and(|record| record.memo.account.is_some());
+        if has_account && !self.keeper_knows_accounts {
+            return Err(keeper_cannot("run a task under its owner's account"));
         }
 
         if let Some(record) = self.records.get_mut(&key) {
@@ -247,4 +257,11 @@ impl Agent {
         }
         Ok(())
     }
+}
+
+/// The failure of a task that needs a newer keeper.
+fn keeper_cannot(what: &str) -> AttemptError {
+    let why =
+        io::Error::other("its keeper is of an earlier release; drain the worker and restart both");
+    prepare::system(what, &why)
 }

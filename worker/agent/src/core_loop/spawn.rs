@@ -43,6 +43,12 @@ impl Agent {
             Some(of_image) => Some(*of_image),
             None => task_user::isolation(record.memo.user, self.sandbox.as_ref()),
         };
+        if let Some(isolation) = &mut isolation
+            && let Some(account) = &record.memo.account
+        {
+            task_user::add_account(isolation, account);
+        }
+
         let offer = Offer::new(&self.config.gpus, self.config.capacity.gpus);
         add_gpus_and_shm(task, &offer, &gpus, &mut isolation, &mut launch);
         record.memo.gpus = gpus;

@@ -24,6 +24,7 @@ use crate::{
     files,
     image::Images,
     isolation::{
+        accounts::Accounts,
         sandbox,
         users::{Users, homes},
     },
@@ -65,6 +66,11 @@ pub(super) fn open(
     let mut users = Users::open(&config).context(
         "can't run tasks as separate users; set `task_users = \"none\"` to run them as the worker",
     )?;
+    let accounts = users
+        .as_ref()
+        .map(|users| Accounts::open(config.task_accounts.clone(), users.range()))
+        .transpose()
+        .context("can't look up the accounts of `task_accounts`")?;
     // Scripts and inputs may hold secrets of their submitters.
     files::keep_private(&config.state_dir, users.is_some())
         .context("can't restrict access to the state directory")?;
@@ -134,6 +140,7 @@ pub(super) fn open(
         grid,
         launcher: Launcher::new(&config, secrets),
         users,
+        accounts,
         sandbox,
         images: Arc::new(images),
         environments: Arc::new(environments),
@@ -141,6 +148,7 @@ pub(super) fn open(
         builds: HashMap::new(),
         keeper_knows_images: false,
         keeper_knows_mounts: false,
+        keeper_knows_accounts: false,
         old_keeper: OldKeeper::None,
         outdated_session: mount_labels::outdated_session(&config),
         servers_told: HashSet::new(),

@@ -35,7 +35,7 @@ impl Agent {
         }
         let source = Source {
             directory: record.directory.join(WORK),
-            user: record.memo.user,
+            user: record.memo.ids(),
             outputs,
             labels: self.labels(key, record.memo.index),
             grid_prefix: self.session_record.grid_prefix.clone(),

@@ -39,7 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 pub struct RunningAttempt {
     /// The worker's session.
     pub session: u64,
-    /// The task's user; 0: the worker's own.
+    /// The user of the task's processes, which may be its owner's account; 0: the worker's own.
     pub user: u32,
 }
 

@@ -138,6 +138,7 @@ impl ImageRequest {
                 user,
                 sandbox: Some(sandbox),
                 alias,
+                account: None,
             };
             if let Some(server) = &mut launch.fork_server {
                 server.move_into(&isolation);

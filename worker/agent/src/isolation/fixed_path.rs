@@ -9,7 +9,10 @@ use std::{fs, io, os::unix::fs::symlink, path::Path};
 
 use bytes::Bytes;
 use walkdir::WalkDir;
-use worker_keeper::protocol::{Mount, Sandbox};
+use worker_keeper::{
+    TaskIds,
+    protocol::{Mount, Sandbox},
+};
 
 use crate::{
     attempt::{cleanup::WORK, launch::Launch},
@@ -44,8 +47,8 @@ pub fn apply(directory: &Path, launch: &mut Launch, sandbox: &mut Sandbox) {
 
 /// Makes the absolute links that a task has left valid outside its sandbox, where its outputs are read. A link that can't
 /// be changed is left to fail the output that names it.
-pub fn repoint_links(directory: &Path, user: u32) -> io::Result<()> {
-    let _rights = Rights::of(user)?;
+pub fn repoint_links(directory: &Path, user: &TaskIds) -> io::Result<()> {
+    let _rights = Rights::of_task(user)?;
     let entries = WalkDir::new(directory.join(WORK))
         .follow_root_links(false)
         .into_iter()

@@ -12,23 +12,23 @@
 //! ```
 //!
 //! A file that is hard-linked to the cache or to a fork server stays root's; the task can only read it.
-#![allow(unsafe_code)]
+//!
+//! The task's group is always its private ID. Under an [account](super::accounts), the account's other processes therefore
+//! can't reach the directory, and neither can the members of its groups.
 
 use std::{
     fs::{self, Permissions},
     io,
-    marker::PhantomData,
-    os::{
-        raw::c_long,
-        unix::fs::{MetadataExt, PermissionsExt, lchown},
-    },
+    os::unix::fs::{MetadataExt, PermissionsExt, lchown},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use rustix::fs::{Dir, Mode, OFlags, flistxattr, fstat};
 use walkdir::WalkDir;
-use worker_keeper::protocol;
+pub use worker_keeper::Rights;
+use worker_keeper::{TaskIds, protocol};
 
 use crate::{
     attempt::{
@@ -36,7 +36,10 @@ use crate::{
         task_proxy,
     },
     config::Config,
-    isolation::users::{HOMES, homes},
+    isolation::{
+        accounts::UnixAccount,
+        users::{HOMES, homes},
+    },
 };
 
 /// The folders of the state directory, with their modes. Everything else is closed to other users.
@@ -51,8 +54,10 @@ const FOLDERS: [(&str, u32); 5] = [
 /// The user and the home directory of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskUser {
-    /// User and group; never 0.
+    /// The private ID, as user and group; never 0.
     user: u32,
+    /// The account that the task runs under. The private ID is then only a group, and `home` only for temporary files.
+    account: Option<Arc<UnixAccount>>,
     home: PathBuf,
     /// Whether the user and the home belong to this task alone; the home then ends with the task.
     is_own: bool,
@@ -85,8 +90,17 @@ impl TaskUser {
     pub fn of_task(user: u32, directory: &Path) -> Self {
         Self {
             user,
+            account: None,
             home: directory.join(HOME),
             is_own: true,
+        }
+    }
+
+    /// Like [`Self::of_task`], for a task that runs under an account.
+    pub fn of_account(account: Arc<UnixAccount>, private_id: u32, directory: &Path) -> Self {
+        Self {
+            account: Some(account),
+            ..Self::of_task(private_id, directory)
         }
     }
 
@@ -94,25 +108,45 @@ impl TaskUser {
     pub fn of_owner(user: u32, state_dir: &Path) -> Self {
         Self {
             user,
+            account: None,
             home: homes::of(state_dir, user),
             is_own: false,
         }
     }
 
-    /// The user id.
+    /// The private ID.
     pub fn user(&self) -> u32 {
         self.user
+    }
+
+    /// The IDs of the task's account, if it has one.
+    pub fn account(&self) -> Option<protocol::Account> {
+        self.account.as_deref().map(UnixAccount::ids)
+    }
+
+    /// The user and the groups of the task's processes.
+    pub fn ids(&self) -> TaskIds {
+        TaskIds::new(self.user, self.account().as_ref())
+    }
+
+    /// The user who owns the task's files.
+    fn file_owner(&self) -> u32 {
+        self.account
+            .as_ref()
+            .map_or(self.user, |account| account.user)
     }
 
     /// The variables that describe the task's user; the agent's own values would be wrong.
     pub fn environment(&self) -> Vec<Bytes> {
         let home = self.home.display();
-        let name = format!("task-{}", self.user);
-        let mut all = vec![
-            format!("HOME={home}"),
-            format!("USER={name}"),
-            format!("LOGNAME={name}"),
-        ];
+        let mut all = match &self.account {
+            Some(account) => account_variables(account),
+            None => vec![
+                format!("HOME={home}"),
+                format!("USER=task-{}", self.user),
+                format!("LOGNAME=task-{}", self.user),
+            ],
+        };
         if self.is_own {
             // Files left in shared temporary folders would keep the user from being reused.
             all.push(format!("TMPDIR={home}"));
@@ -123,20 +157,23 @@ impl TaskUser {
     /// Gives the task a directory that [is unused](is_unused) and belonged to another task.
     pub fn pass_on(&self, directory: &Path) -> io::Result<()> {
         lchown(directory, None, Some(self.user))?;
+        let owner = self.file_owner();
         [WORK, HOME]
             .iter()
-            .try_for_each(|name| lchown(directory.join(name), Some(self.user), Some(self.user)))
+            .try_for_each(|name| lchown(directory.join(name), Some(owner), Some(self.user)))
     }
 
     /// Gives the task its directory, and its scratch directory if it has one. Call it before the task starts.
     pub fn hand_over(&self, directory: &Path, scratch: Option<&Path>) -> io::Result<()> {
+        let give = |folder: &Path| give_to(folder, self.file_owner(), self.user);
+
         match fs::create_dir(&self.home) {
-            Ok(()) => give(&self.home, self.user)?,
+            Ok(()) => give(&self.home)?,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && !self.is_own => {}
             Err(error) => return Err(error),
         }
-        scratch.map_or(Ok(()), |scratch| give(scratch, self.user))?;
-        give(&directory.join(WORK), self.user)?;
+        scratch.map_or(Ok(()), give)?;
+        give(&directory.join(WORK))?;
         let script = directory.join(SCRIPT);
         if script.exists() {
             show(&script, self.user)?;
@@ -145,6 +182,24 @@ impl TaskUser {
         lchown(directory, None, Some(self.user))?;
         fs::set_permissions(directory, Permissions::from_mode(0o710))
     }
+}
+
+/// The variables that a login would set, and the one by which `sbatch` knows that the task has an account.
+fn account_variables(account: &UnixAccount) -> Vec<String> {
+    // An empty field of the user database stands for `/bin/sh`.
+    let shell = if account.shell.is_empty() {
+        "/bin/sh"
+    } else {
+        account.shell.as_str()
+    };
+
+    vec![
+        format!("HOME={}", account.home),
+        format!("USER={}", account.name),
+        format!("LOGNAME={}", account.name),
+        format!("SHELL={shell}"),
+        format!("MILLGRID_ACCOUNT={}", account.name),
+    ]
 }
 
 /// A user and a sandbox in the keeper's protocol; `None` for user 0, the keeper's own.
@@ -156,16 +211,29 @@ pub fn isolation(
         user,
         sandbox: sandbox.cloned(),
         alias: None,
+        account: None,
     })
+}
+
+/// Makes an isolation run under an account, and closes the metadata addresses to that account too.
+pub fn add_account(isolation: &mut protocol::TaskIsolation, account: &protocol::Account) {
+    isolation.account = Some(account.clone());
+    if let Some(sandbox) = &mut isolation.sandbox {
+        sandbox.account_user = account.user;
+    }
 }
 
 /// Recursively gives a folder to a user, except hard-linked files. No other process may have access meanwhile.
 pub fn give(folder: &Path, user: u32) -> io::Result<()> {
+    give_to(folder, user, user)
+}
+
+fn give_to(folder: &Path, user: u32, group: u32) -> io::Result<()> {
     for entry in WalkDir::new(folder).contents_first(true) {
         let entry = entry?;
         let facts = entry.metadata()?;
         if !facts.is_file() || facts.nlink() == 1 {
-            lchown(entry.path(), Some(user), Some(user))?;
+            lchown(entry.path(), Some(user), Some(group))?;
         }
     }
     fs::set_permissions(folder, Permissions::from_mode(0o700))
@@ -213,52 +281,6 @@ pub fn is_unused(directory: &Path) -> bool {
     [HOME, WORK]
         .into_iter()
         .all(|name| is_unused(name).unwrap_or(false))
-}
-
-/// A guard that gives this thread the file permissions of a task's user. A task's files are read under it, since the
-/// task may have linked a file that it couldn't read itself. No thread may be started meanwhile: it would inherit these
-/// permissions.
-#[derive(Debug)]
-pub struct Rights {
-    /// Keeps the guard from being `Send`: the permissions apply to one thread only.
-    _thread: PhantomData<*const ()>,
-}
-
-impl Rights {
-    /// Switches to the user's permissions; `None` for user 0, whose tasks run as the worker.
-    pub fn of(user: u32) -> io::Result<Option<Self>> {
-        if user == 0 {
-            return Ok(None);
-        }
-        // SAFETY: plain numbers, and no groups at a null pointer. The system's own calls change this thread alone.
-        if unsafe { libc::syscall(libc::SYS_setgroups, 0 as c_long, 0 as c_long) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        let rights = Self {
-            _thread: PhantomData,
-        };
-        set_files_user(user);
-        // The calls report no errors, only the previous ids; an invalid id reads them without changing them.
-        if set_files_user(u32::MAX) != (user, user) {
-            return Err(io::Error::other(format!(
-                "this process may not act as user {user}"
-            )));
-        }
-        Ok(Some(rights))
-    }
-}
-
-impl Drop for Rights {
-    fn drop(&mut self) {
-        set_files_user(0);
-    }
-}
-
-/// Sets this thread's file system user and group; returns the previous ones.
-fn set_files_user(id: u32) -> (u32, u32) {
-    // SAFETY: plain numbers.
-    let set = |call| unsafe { libc::syscall(call, c_long::from(id)) } as u32;
-    (set(libc::SYS_setfsuid), set(libc::SYS_setfsgid))
 }
 
 #[cfg(test)]
@@ -337,6 +359,57 @@ mod tests {
             files::open(&secret).unwrap();
         });
         assert!(Rights::of(0).unwrap().is_none());
+    }
+
+    #[test]
+    fn an_accounts_task_has_its_groups_and_a_directory_that_its_logins_cannot_reach() {
+        if !test_needs::Need::OtherUsers.is_met() {
+            return;
+        }
+        const PERSON: u32 = 1_999_997_001;
+        const LAB: u32 = 1_999_997_002;
+        const PROJECT: u32 = 1_999_997_003;
+        let account = UnixAccount {
+            name: "ada".to_owned(),
+            user: PERSON,
+            group: LAB,
+            groups: vec![LAB, PROJECT],
+            home: "/home/ada".to_owned(),
+            shell: String::new(),
+        };
+
+        let root = tempfile::tempdir().unwrap();
+        fs::set_permissions(root.path(), Permissions::from_mode(0o755)).unwrap();
+        let directory = root.path().join("1.0.1");
+        fs::create_dir_all(directory.join(WORK)).unwrap();
+        let input = directory.join("work/input");
+        files::write(&input, b"x", 0o644).unwrap();
+        let for_group = root.path().join("for-group");
+        let for_others = root.path().join("for-others");
+        for (path, mode) in [(&for_group, 0o640), (&for_others, 0o604)] {
+            files::write(path, b"x", mode).unwrap();
+            lchown(path, None, Some(PROJECT)).unwrap();
+        }
+
+        let task_user = TaskUser::of_account(Arc::new(account), USER, &directory);
+        task_user.hand_over(&directory, None).unwrap();
+        assert_eq!(owner(&directory), (0, USER, 0o710));
+        assert_eq!(owner(&directory.join(WORK)), (PERSON, USER, 0o700));
+
+        let can_read = |ids: &TaskIds, path: &Path| {
+            let _rights = Rights::of_task(ids).unwrap();
+            files::open(path).is_ok()
+        };
+        let task = task_user.ids();
+        assert!(can_read(&task, &input));
+        assert!(can_read(&task, &for_group));
+        assert!(!can_read(&task, &for_others));
+
+        let login = TaskIds {
+            groups: vec![LAB, PROJECT],
+            ..task
+        };
+        assert!(!can_read(&login, &input));
     }
 
     #[test]

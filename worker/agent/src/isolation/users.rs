@@ -15,6 +15,7 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use rustix::process::{Uid, getpriority_user};
@@ -24,7 +25,10 @@ use walkdir::WalkDir;
 use crate::{
     config::Config,
     files,
-    isolation::task_user::{self, Rights, TaskUser},
+    isolation::{
+        accounts::UnixAccount,
+        task_user::{self, Rights, TaskUser},
+    },
 };
 
 pub use range::{Range, TaskUsers};
@@ -162,6 +166,15 @@ impl Users {
             }
         };
         Ok(TaskUser::of_owner(user, &self.state_dir))
+    }
+
+    /// Chooses the private ID of a task that runs under an account.
+    pub fn assign_to_account(
+        &mut self,
+        account: Arc<UnixAccount>,
+        directory: &Path,
+    ) -> io::Result<TaskUser> {
+        Ok(TaskUser::of_account(account, self.free()?, directory))
     }
 
     fn save(&self) -> io::Result<()> {

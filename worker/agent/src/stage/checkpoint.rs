@@ -17,6 +17,7 @@ use std::{
 
 use futures::{TryStreamExt, future::BoxFuture, stream};
 use worker_core::{Key, outputs::parts};
+use worker_keeper::TaskIds;
 
 use super::{
     MAX_TRANSFERS, PART_LEN, Stage, StageFailure,
@@ -46,8 +47,8 @@ pub struct Checkpoints {
 pub struct Folder {
     /// The absolute path.
     pub path: PathBuf,
-    /// The user with whose permissions the folder is read; 0: the worker's own.
-    pub user: u32,
+    /// The user with whose permissions the folder is read.
+    pub user: TaskIds,
 }
 
 impl Stage {
@@ -123,12 +124,12 @@ impl Checkpoints {
         folder: &Folder,
         known: Option<u64>,
     ) -> Result<Option<u64>, StageFailure> {
-        let Folder { path, user } = folder.clone();
+        let path = folder.path.clone();
         let name = name(self.attempt, worker_keeper::boottime_ms());
         let object = ObjectUrl::parse(&format!("{}{name}", self.url()?))?;
         // Nothing is waited for between the look at the folder and the first part, which has the small files.
         let permit = self.stage.transfer(PART_LEN).await;
-        let begun = as_task(user, move || {
+        let begun = as_task(folder.user.clone(), move || {
             let is_new = |snapshot: &Snapshot| known.is_none() || snapshot.fingerprint != known;
             Snapshot::take(&path)?
                 .filter(is_new)
@@ -148,7 +149,7 @@ impl Checkpoints {
             let upload = self.stage.begin_upload(&object, HashMap::new()).await?;
             let mut parts = vec![upload.send(0, first.into()).await?];
             drop(permit);
-            parts.extend(self.send_rest(&upload, snapshot, user).await?);
+            parts.extend(self.send_rest(&upload, snapshot, &folder.user).await?);
             upload.complete(parts).await?;
         }
         self.delete_before(&name).await;
@@ -163,8 +164,8 @@ impl Checkpoints {
         known: Option<u64>,
         patience: Duration,
     ) -> Result<(), StageFailure> {
-        let Folder { path, user } = folder.clone();
-        let bytes = as_task(user, move || {
+        let path = folder.path.clone();
+        let bytes = as_task(folder.user.clone(), move || {
             Ok(Snapshot::take(&path)?.map_or(0, |snapshot| snapshot.most_bytes))
         })
         .await?;
@@ -185,14 +186,14 @@ impl Checkpoints {
         &'a self,
         upload: &'a Upload,
         snapshot: Snapshot,
-        user: u32,
+        user: &'a TaskIds,
     ) -> BoxFuture<'a, Result<Vec<Part>, StageFailure>> {
         let sends = stream::try_unfold((snapshot, 1), move |(snapshot, number)| async move {
             if snapshot.is_read() {
                 return Ok::<_, StageFailure>(None);
             }
             let permit = self.stage.transfer(part_len(snapshot.most_bytes)).await;
-            let (snapshot, bytes) = as_task(user, move || next_part(snapshot)).await?;
+            let (snapshot, bytes) = as_task(user.clone(), move || next_part(snapshot)).await?;
             let send = async move {
                 let _permit = permit;
                 upload.send(number, bytes.into()).await
@@ -258,11 +259,11 @@ fn next_part(mut snapshot: Snapshot) -> Result<(Snapshot, Vec<u8>), ArchiveError
 
 /// Reads files on a thread that may block, with the rights of the task's user.
 async fn as_task<T: Send + 'static>(
-    user: u32,
+    user: TaskIds,
     read: impl FnOnce() -> Result<T, ArchiveError> + Send + 'static,
 ) -> Result<T, StageFailure> {
     let done = tokio::task::spawn_blocking(move || {
-        let _rights = Rights::of(user)?;
+        let _rights = Rights::of_task(&user)?;
         read()
     });
     done.await

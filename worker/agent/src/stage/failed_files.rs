@@ -17,6 +17,7 @@ use proto::{
 };
 use tokio::{task, time::sleep};
 use walkdir::{DirEntry, WalkDir};
+use worker_keeper::TaskIds;
 
 use super::{
     MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels,
@@ -39,8 +40,8 @@ const MAX_CANDIDATES: usize = 100_000;
 pub struct FailedAttempt {
     /// The task's directory.
     pub directory: PathBuf,
-    /// The user with whose rights the directory is read; 0: the worker's own.
-    pub user: u32,
+    /// The user with whose rights the directory is read.
+    pub user: TaskIds,
     /// The outputs, whose files come first.
     pub outputs: Vec<ResolvedOutput>,
     /// Files that last changed before this time were staged, and are left out.
@@ -128,7 +129,7 @@ impl Stage {
             labels,
             ..
         } = attempt;
-        let entry = self.upload(directory, *user, &file, labels, None).await?;
+        let entry = self.upload(directory, user, &file, labels, None).await?;
         self.complete_upload(&entry, labels).await.map(drop)
     }
 }
@@ -136,7 +137,7 @@ impl Stage {
 impl FailedAttempt {
     /// The regular files that the task wrote, in order. No link is followed.
     fn candidates(&self) -> Option<Vec<Candidate>> {
-        let _rights = Rights::of(self.user).ok()?;
+        let _rights = Rights::of_task(&self.user).ok()?;
         let globs: Vec<_> = self
             .outputs
             .iter()

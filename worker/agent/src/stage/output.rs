@@ -8,6 +8,7 @@ use std::{
 
 use futures::{StreamExt, stream};
 use proto::{folders::Use, v1};
+use worker_keeper::TaskIds;
 
 use super::{
     MAX_REQUESTS, MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels,
@@ -40,11 +41,11 @@ pub struct EarlierUploads {
 
 impl Stage {
     /// Uploads what the task left and returns what [`Stage::publish`] needs to make it visible. When one upload fails the
-    /// others are taken back. A file that the task's `user` can't read is refused; 0: the worker's own.
+    /// others are taken back. A file that the task's `user` can't read is refused.
     pub async fn stage_out(
         &self,
         directory: &Path,
-        user: u32,
+        user: &TaskIds,
         outputs: &[ResolvedOutput],
         earlier: EarlierUploads,
         labels: &UploadLabels,
@@ -68,7 +69,7 @@ impl Stage {
             unchanged_input_count,
         } = select_files(
             directory.to_owned(),
-            user,
+            user.clone(),
             outputs.to_vec(),
             staged,
             node_start,
@@ -211,14 +212,14 @@ impl Stage {
 }
 
 /// Gives this thread the file permissions of the task's user, for as long as the result lives.
-fn rights_of(user: u32) -> Result<Option<Rights>, StageFailure> {
-    Rights::of(user).map_err(|error| StageFailure::of_disk("outputs", &error))
+fn rights_of(user: &TaskIds) -> Result<Option<Rights>, StageFailure> {
+    Rights::of_task(user).map_err(|error| StageFailure::of_disk("outputs", &error))
 }
 
 /// [`select::leaves_nothing`], as the task's user sees the directory.
 fn leaves_nothing(
     directory: &Path,
-    user: u32,
+    user: &TaskIds,
     outputs: &[ResolvedOutput],
 ) -> Result<bool, StageFailure> {
     let _rights = rights_of(user)?;
@@ -237,13 +238,13 @@ struct Selection {
 /// Finds the files to upload, on a blocking thread and as the task's user. See [`EarlierUploads::node_start`].
 async fn select_files(
     directory: PathBuf,
-    user: u32,
+    user: TaskIds,
     outputs: Vec<ResolvedOutput>,
     staged: StagedFiles,
     node_start: Option<StartTime>,
 ) -> Result<Selection, StageFailure> {
     let walk = tokio::task::spawn_blocking(move || {
-        let _rights = rights_of(user)?;
+        let _rights = rights_of(&user)?;
         let mut selected = select::select(&directory, &outputs)?;
         let unwritten_count = staged.leave_out_project(&directory, &outputs, &mut selected)?;
         if let Some(start) = node_start {

@@ -14,6 +14,7 @@ use std::{
 
 use tokio::task::spawn_blocking;
 use walkdir::WalkDir;
+use worker_keeper::TaskIds;
 
 use super::{
     ResolvedOutput, StageFailure,
@@ -57,8 +58,8 @@ struct FileIdentity {
 pub struct FilledDirectory {
     /// The attempt's directory, above its working directory.
     pub directory: PathBuf,
-    /// The user with whose rights the working directory is read; 0: the worker's own.
-    pub user: u32,
+    /// The user with whose rights the working directory is read.
+    pub user: TaskIds,
     /// The task's outputs.
     pub outputs: Vec<ResolvedOutput>,
     /// The files that came with the project.
@@ -119,7 +120,7 @@ impl FilledDirectory {
     }
 
     fn is_without_matches(&self) -> io::Result<bool> {
-        let _rights = Rights::of(self.user)?;
+        let _rights = Rights::of_task(&self.user)?;
         let work = self.directory.join(WORK);
         Ok(select::leaves_nothing(&work, &self.outputs))
     }
@@ -136,7 +137,7 @@ impl FilledDirectory {
     }
 
     fn entries(&self) -> io::Result<Vec<u8>> {
-        let _rights = Rights::of(self.user)?;
+        let _rights = Rights::of_task(&self.user)?;
         let work = self.directory.join(WORK);
 
         let mut entries = Vec::new();
@@ -290,7 +291,7 @@ mod tests {
 
         let filled = FilledDirectory {
             directory: directory.path().to_owned(),
-            user: 0,
+            user: TaskIds::default(),
             outputs: outputs.clone(),
             project,
             resumed: Some("./ckpt".into()),

@@ -17,6 +17,7 @@ use std::{
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
 use proto::folders::Use;
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::timeout};
+use worker_keeper::TaskIds;
 
 use super::{
     MAX_TRANSFERS, PART_LEN, ResolvedOutput, Stage, StageFailure, UploadLabels,
@@ -40,8 +41,8 @@ const MAX_UPLOAD_AGE: Duration = Duration::from_secs(3_600);
 pub struct Source {
     /// The task's directory.
     pub directory: PathBuf,
-    /// The user with whose rights the directory is read; 0: the worker's own.
-    pub user: u32,
+    /// The user with whose rights the directory is read.
+    pub user: TaskIds,
     /// The outputs, all optional, since no file need be there yet.
     pub outputs: Vec<ResolvedOutput>,
     /// The labels of the attempt.
@@ -201,7 +202,7 @@ impl Stage {
         if due.is_empty() || part_len(size) != PART_LEN || *stopped.borrow() {
             return Ok(ObservedFile { size, begun });
         }
-        let opened = open(&source.directory, source.user, &file.path)
+        let opened = open(&source.directory, &source.user, &file.path)
             .ok()
             .filter(|(_, now)| *now >= size);
         let Some(opened) = opened.map(|(opened, _)| Arc::new(opened)) else {
@@ -241,7 +242,7 @@ impl Stage {
 
 impl Source {
     fn files(&self) -> Option<Vec<Selected>> {
-        let _rights = Rights::of(self.user).ok()?;
+        let _rights = Rights::of_task(&self.user).ok()?;
         Some(
             select(&self.directory, &self.outputs)
                 .ok()?

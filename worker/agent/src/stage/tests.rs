@@ -20,6 +20,7 @@ use std::{
 use aws_sdk_s3::config::{BehaviorVersion, Credentials, Region};
 use log_format::proof::Chunks;
 use proto::v1::{AttemptKey, Manifest, StoredManifest};
+use worker_keeper::TaskIds;
 
 use super::{
     logs::{LogUploads, leftovers},
@@ -103,7 +104,7 @@ impl Grid {
         self.stage
             .stage_out(
                 &self.directory(),
-                0,
+                &TaskIds::default(),
                 &[output],
                 EarlierUploads::default(),
                 &labels(1),
@@ -557,7 +558,7 @@ async fn who_takes_a_task_over_aborts_what_was_left_half_done() {
         grid.stage
             .stage_out(
                 &grid.directory(),
-                0,
+                &TaskIds::default(),
                 &[output(prefix)],
                 earlier,
                 &labels(1),

@@ -14,6 +14,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use proto::{folders::Use, v1};
 use rustix::{buffer::spare_capacity, io::pread};
 use tokio::sync::SemaphorePermit;
+use worker_keeper::TaskIds;
 
 pub(super) use self::copy::{ORIGIN, Original};
 use super::{
@@ -34,7 +35,7 @@ impl Stage {
     pub(super) async fn upload(
         &self,
         directory: &Path,
-        user: u32,
+        user: &TaskIds,
         selected: &Selected,
         labels: &UploadLabels,
         begun: Option<StartedUpload>,
@@ -375,8 +376,12 @@ pub(super) fn part_count(size: u64) -> u64 {
 }
 
 /// Opens an output with its task's rights; returns its size too.
-pub(super) fn open(directory: &Path, user: u32, path: &str) -> Result<(File, u64), StageFailure> {
-    let _rights = Rights::of(user).map_err(|error| StageFailure::of_disk(path, &error))?;
+pub(super) fn open(
+    directory: &Path,
+    user: &TaskIds,
+    path: &str,
+) -> Result<(File, u64), StageFailure> {
+    let _rights = Rights::of_task(user).map_err(|error| StageFailure::of_disk(path, &error))?;
     let file =
         place::open_beneath(directory, path).map_err(|error| match error.raw_os_error() {
             Some(libc::EXDEV) => StageFailure::permanent(path, "leads out of the task's directory"),

@@ -31,7 +31,7 @@ impl Grid {
             .save(
                 &Folder {
                     path: self.directory().join("ckpt"),
-                    user: 0,
+                    user: TaskIds::default(),
                 },
                 None,
             )
@@ -161,7 +161,7 @@ async fn a_last_save_gives_up_on_a_silent_endpoint() {
     grid.leave("ckpt/step", "1");
     let folder = Folder {
         path: grid.directory().join("ckpt"),
-        user: 0,
+        user: TaskIds::default(),
     };
     let failure = grid
         .checkpoints(1)

@@ -61,7 +61,7 @@ async fn outputs_are_streamed_into_the_folders_of_their_owner_alone() {
     }));
     let source = Source {
         directory: grid.directory(),
-        user: 0,
+        user: TaskIds::default(),
         outputs,
         labels: labels(1),
         grid_prefix: PREFIX.into(),

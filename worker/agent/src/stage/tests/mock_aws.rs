@@ -156,7 +156,7 @@ async fn a_bucket_in_another_region_is_found_once() {
             .stage
             .stage_out(
                 &task,
-                0,
+                &TaskIds::default(),
                 &outputs,
                 EarlierUploads::default(),
                 &labels,

@@ -72,7 +72,14 @@ async fn upload(store: &MockAws, content: &str) -> Result<Manifest, StageFailure
     let earlier = EarlierUploads::default();
     store
         .stage
-        .stage_out(&task, 0, &outputs, earlier, &labels(2), PREFIX)
+        .stage_out(
+            &task,
+            &TaskIds::default(),
+            &outputs,
+            earlier,
+            &labels(2),
+            PREFIX,
+        )
         .await
 }
 

@@ -74,7 +74,7 @@ fn no_rename_makes_an_output_of_a_file_outside() {
         attack(name, |task| {
             let mut read = Vec::new();
             for file in select::select(task, &outputs).ok()? {
-                upload::open(task, 0, &file.path)
+                upload::open(task, &TaskIds::default(), &file.path)
                     .ok()?
                     .0
                     .read_to_end(&mut read)

@@ -31,7 +31,14 @@ async fn take(
     earlier: EarlierUploads,
 ) -> Result<Manifest, StageFailure> {
     stage_of(grid, "ann")
-        .stage_out(&grid.directory(), 0, &[output], earlier, &labels(1), PREFIX)
+        .stage_out(
+            &grid.directory(),
+            &TaskIds::default(),
+            &[output],
+            earlier,
+            &labels(1),
+            PREFIX,
+        )
         .await
 }
 
@@ -43,7 +50,7 @@ async fn a_result_is_streamed_published_reused_and_read_by_another_job() {
     grid.leave("res/a", "result");
     let source = Source {
         directory: grid.directory(),
-        user: 0,
+        user: TaskIds::default(),
         outputs: vec![results(7)],
         labels: labels(1),
         grid_prefix: PREFIX.into(),
@@ -116,9 +123,16 @@ async fn an_object_is_copied_before_a_later_attempt_of_its_task_overwrites_it() 
     let upload = async |labels: &UploadLabels, content: &str| {
         grid.leave("res/a", content);
         let earlier = EarlierUploads::default();
-        ann.stage_out(&grid.directory(), 0, &outputs, earlier, labels, PREFIX)
-            .await
-            .unwrap()
+        ann.stage_out(
+            &grid.directory(),
+            &TaskIds::default(),
+            &outputs,
+            earlier,
+            labels,
+            PREFIX,
+        )
+        .await
+        .unwrap()
     };
     let first = upload(&labels(1), "good").await;
     let etags = ann.publish(&first, &labels(1), PREFIX).await.unwrap();
@@ -173,7 +187,14 @@ async fn an_input_that_a_rerun_overwrites_comes_from_its_copy_or_is_listed_again
         grid.leave("res/a", content);
         let earlier = EarlierUploads::default();
         let manifest = ann
-            .stage_out(&grid.directory(), 0, &outputs, earlier, &labels, PREFIX)
+            .stage_out(
+                &grid.directory(),
+                &TaskIds::default(),
+                &outputs,
+                earlier,
+                &labels,
+                PREFIX,
+            )
             .await
             .unwrap();
 
@@ -342,7 +363,7 @@ async fn a_failed_attempt_keeps_what_it_wrote_with_matching_files_first() {
         let outputs = vec![results(7)];
         let attempt = FailedAttempt {
             directory: grid.directory(),
-            user: 0,
+            user: TaskIds::default(),
             outputs,
             start_ns,
             keeps_others,
