@@ -48,6 +48,7 @@ def checks():
     yield "there are units", (len(UNITS) >= 4, str(UNITS))
     yield "the units are right", run("systemd-analyze", "verify", *UNITS)
     yield "tasks can be kept from the metadata", run("nft", "--check", "--file", "/etc/nftables/millgrid.nft")
+    yield "so can accounts", run("nft", "--check", "--file", "/etc/nftables/millgrid-accounts.nft")
     yield "coordinators have a user", has_user("millgrid")
     yield "no configuration is in the image", is_empty("/etc/millgrid")
     yield "each machine makes an id of its own", is_empty("/etc/machine-id")
