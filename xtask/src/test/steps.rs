@@ -154,6 +154,10 @@ pub const SOAK: &[TestStep] = &[
             RUNC,
             e2e::POSTGRES,
             ("Rscript", "r-cran-rslurm"),
+            (
+                "/usr/lib/R/site-library/batchtools/DESCRIPTION",
+                "r-cran-batchtools",
+            ),
             ("mpicc", "libopenmpi-dev"),
             ("jlink", "default-jdk-headless"),
             ("ssh", "openssh-client"),

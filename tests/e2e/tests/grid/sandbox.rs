@@ -1,8 +1,10 @@
 //! `millgrid dev --sandbox`: each task has a user and a sandbox of its own, and reaches nothing else.
 
+mod accounts;
 mod crashes;
 mod escapes;
 mod gpus;
+mod lab;
 mod limits;
 mod races;
 

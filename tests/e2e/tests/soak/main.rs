@@ -7,6 +7,8 @@ mod containers;
 mod gpus;
 mod images;
 mod jupyter;
+#[path = "../grid/sandbox/lab.rs"]
+mod lab;
 #[allow(dead_code)]
 #[path = "../grid/images/layouts.rs"]
 mod layouts;

@@ -1,8 +1,10 @@
-//! Unmodified Toil and rslurm on Millgrid's Slurm commands. `cargo xtask soak` installs both.
+//! Unmodified Toil, rslurm and batchtools on Millgrid's Slurm commands. `cargo xtask soak` installs them.
 
 use std::{env, fs, time::Duration};
 
 use e2e::{CommandLine, Grid, Options};
+
+use crate::lab::Lab;
 
 const TOIL: &str = r#"
 import os, sys
@@ -32,6 +34,24 @@ cat("total", sum(unlist(get_slurm_out(job, wait = TRUE))), get_job_status(job)$c
 long <- slurm_call(function(seconds) Sys.sleep(seconds), list(seconds = 600), jobname = "long")
 cancel_slurm(long)
 "#;
+
+/// Each job reports its user, and whether it can list the home directory that is the script's argument.
+const BATCHTOOLS: &str = r##"
+library(batchtools)
+options(batchtools.verbose = FALSE, batchtools.progress = FALSE)
+writeLines(c(
+    "#!/bin/bash",
+    "#SBATCH --job-name=<%= job.name %> --output=<%= log.file %>",
+    "Rscript -e 'batchtools::doJobCollection(\"<%= uri %>\")'"
+), "slurm.tmpl")
+registry <- makeRegistry("registry")
+registry$cluster.functions <- makeClusterFunctionsSlurm("slurm.tmpl")
+look <- function(home) paste(Sys.info()[["user"]], file.access(home, 4) == 0)
+invisible(batchMap(look, home = c(Sys.getenv("HOME"), commandArgs(TRUE))))
+submitJobs()
+stopifnot(waitForJobs(sleep = 1))
+cat(unlist(reduceResultsList()), sep = "\n")
+"##;
 
 /// Runs a client in the background, since it may take longer than a test's shell command may, and returns its output.
 fn run(grid: &Grid, command: &str) -> String {
@@ -86,4 +106,27 @@ fn rslurm_applies_a_function_and_waits_for_it() {
         grid.wait_for_end(last, Duration::from_secs(60))["state"],
         "cancelled"
     );
+}
+
+#[test]
+fn two_users_run_batchtools_in_their_private_homes() {
+    let Some(grid) = Grid::start_sandboxed(Options {
+        workers: 0,
+        ..Options::default()
+    }) else {
+        return;
+    };
+    if grid.shell("Rscript -e 'library(batchtools)'").code != 0 {
+        return test_needs::skip("R with batchtools", "it is not installed");
+    }
+    let lab = Lab::start(&grid);
+
+    for (name, other) in [("ann", "bob"), ("bob", "ann")] {
+        let script = format!(
+            "cat > map.R << 'END'{BATCHTOOLS}END\nRscript map.R {}",
+            lab.home(other)
+        );
+        let output = lab.run(name, &script).ok();
+        assert_eq!(output.stdout, format!("{name} TRUE\n{name} FALSE\n"));
+    }
 }
