@@ -161,6 +161,7 @@ fn start_threads(shared: &Arc<Shared>, adopted: Vec<i32>) -> Result<(), KeeperEr
     })?;
 
     start_thread("memory", shared, |shared| memory::run(shared))?;
+    start_thread("sampler", shared, |shared| memory::sampler::run(shared))?;
     start_thread("disk", shared, |shared| disk::run(shared))
 }
 

@@ -8,6 +8,7 @@ mod fork_servers;
 mod grid;
 mod guests;
 mod limits;
+mod memory;
 mod ports;
 mod sandboxes;
 mod streams;

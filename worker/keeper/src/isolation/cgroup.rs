@@ -1,7 +1,7 @@
 //! Limits on memory, cpu time and processes by cgroups: version 2 for all tasks, version 1 for those in a sandbox.
 //!
 //! A cgroup costs more to make than a process, so it is used again. The exception is that of a sandboxed task with a limit
-//! on its memory, whose peak must be its own.
+//! on its memory, whose peak must be its own, and one in which a task has left files in memory.
 
 mod group;
 mod hierarchy;
@@ -71,6 +71,8 @@ pub(crate) struct Slot {
     /// Whether the cgroup's memory peak belongs to the current task alone.
     is_new: AtomicBool,
     was_killed: AtomicBool,
+    /// Whether shared memory was seen here. It may outlive the task, and would then count as that of the next.
+    had_shared_memory: AtomicBool,
 }
 
 /// A cgroup's accounting of a task that has ended.
@@ -79,7 +81,7 @@ pub(crate) struct Account {
     pub out_of_memory: bool,
     /// The limit on processes, if the task has run into it.
     pub process_limit: Option<u32>,
-    /// The memory peak of all the task's processes together; 0: unknown.
+    /// The memory peak of all the task's processes together, less the page cache that it may have had; 0: unknown.
     pub peak_kib: u64,
 }
 
@@ -139,6 +141,7 @@ impl Cgroups {
             refused_forks: group.refused_forks().into(),
             is_new: is_new.into(),
             was_killed: false.into(),
+            had_shared_memory: false.into(),
             group,
         })))
     }
@@ -180,6 +183,7 @@ impl Cgroups {
             refused_forks: saved.refused_forks.into(),
             is_new: saved.is_new.into(),
             was_killed: false.into(),
+            had_shared_memory: false.into(),
         }))
     }
 
@@ -247,26 +251,53 @@ impl Slot {
         }
     }
 
-    /// Closes the account of a task that has ended.
-    pub fn account(&self) -> Account {
+    /// The memory that is in use here, without the page cache; `None` if this cgroup doesn't count memory.
+    pub fn used_kib(&self) -> Option<u64> {
+        let used = self.group.memory_use()?;
+        if used.shared_kib > 0 {
+            self.had_shared_memory.store(true, Relaxed);
+        }
+        Some(used.anonymous_kib + used.shared_kib)
+    }
+
+    /// Whether the account of the present task will have a peak.
+    pub fn knows_peak(&self) -> bool {
+        self.is_new.load(Relaxed)
+    }
+
+    /// Closes the account of a task that has ended, and has read and written this much file data.
+    pub fn account(&self, file_traffic_kib: u64) -> Account {
         let has_grown = |before: &AtomicU64, now| before.swap(now, Relaxed) < now;
         let was_refused = has_grown(&self.refused_forks, self.group.refused_forks());
+        let out_of_memory = has_grown(&self.oom_kills, self.group.oom_kills());
+
+        // The kernel empties the page cache before it kills.
+        let file_traffic_kib = if out_of_memory { 0 } else { file_traffic_kib };
+        let peak_kib = if self.is_new.swap(false, Relaxed) {
+            self.peak_kib(file_traffic_kib)
+        } else {
+            None
+        };
+
         Account {
-            out_of_memory: has_grown(&self.oom_kills, self.group.oom_kills()),
+            out_of_memory,
             process_limit: Some(self.limits().processes).filter(|limit| was_refused && *limit > 0),
-            peak_kib: if self.is_new.swap(false, Relaxed) {
-                self.group.peak_kib().unwrap_or(0)
-            } else {
-                0
-            },
+            peak_kib: peak_kib.unwrap_or(0),
         }
+    }
+
+    /// Deleted files have left the page cache, but they were read or written before.
+    fn peak_kib(&self, file_traffic_kib: u64) -> Option<u64> {
+        let cache_kib = self.group.memory_use()?.cache_kib.max(file_traffic_kib);
+        Some(self.group.peak_kib()?.saturating_sub(cache_kib))
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
         let group = mem::take(&mut self.group);
-        if !group.limits.need_new_group() && !self.was_killed.load(Relaxed) {
+        let is_spoilt = self.was_killed.load(Relaxed) || self.had_shared_memory.load(Relaxed);
+        if !group.limits.need_new_group() && !is_spoilt {
             self.cgroups.unused().reusable.push(group);
         } else if !group.is_empty() {
             self.cgroups.unused().spent.push(group);

@@ -1,14 +1,19 @@
 //! The resource usage of a task's processes. The kernel reports it only to the process that reaps one, so the keeper adds up
-//! the main process, the commands from other nodes and the orphans.
+//! the main process, the commands from other nodes and the orphans. The peak of their memory together comes from samples.
 
-use std::ops::Add;
+use std::{mem, ops::Add};
+
+/// A process with more mapped files than this has more than its program and libraries, or very large ones.
+const MAX_PROGRAM_KIB: u64 = 32 << 10;
+/// A task with fewer samples has run for a few seconds at most, and they may have missed most of what it did.
+const ENOUGH_SAMPLES: u64 = 15;
 
 /// The usage of processes that have ended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     /// User and system time, in microseconds.
     pub cpu_us: u64,
-    /// The peak of the largest process.
+    /// The peak of the largest process, including the files that it had mapped.
     pub max_memory_kib: u64,
 }
 
@@ -33,6 +38,100 @@ impl Add for Usage {
         Usage {
             cpu_us: self.cpu_us.saturating_add(other.cpu_us),
             max_memory_kib: self.max_memory_kib.max(other.max_memory_kib),
+        }
+    }
+}
+
+/// The file data that an ended child and the descendants that it has reaped have read from disks or written. The child is
+/// not reaped.
+#[allow(unsafe_code)]
+pub(crate) fn file_traffic_kib(pid: i32) -> u64 {
+    // SAFETY: both structures are plain data and valid for writing. Only the raw system call takes the second one.
+    let usage = unsafe {
+        let mut found: libc::siginfo_t = mem::zeroed();
+        let mut usage: libc::rusage = mem::zeroed();
+        let options = libc::WEXITED | libc::WNOWAIT | libc::WNOHANG;
+        libc::syscall(
+            libc::SYS_waitid,
+            libc::P_PID,
+            pid,
+            &raw mut found,
+            options,
+            &raw mut usage,
+        );
+        usage
+    };
+    // A block has 512 bytes.
+    (usage.ru_inblock + usage.ru_oublock) as u64 / 2
+}
+
+/// One look at a task's memory.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MemorySample {
+    /// Anonymous pages, shared memory and files on a tmpfs, of all its processes together.
+    pub used_kib: u64,
+    /// The most pages of mapped files that one of its processes has.
+    pub mapped_files_kib: u64,
+}
+
+/// The highest values in the samples of a task.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct MemoryPeak {
+    pub used_kib: u64,
+    pub mapped_files_kib: u64,
+    pub samples: u64,
+}
+
+impl MemoryPeak {
+    pub fn add_sample(&mut self, sample: MemorySample) {
+        self.include(sample.used_kib);
+        self.mapped_files_kib = self.mapped_files_kib.max(sample.mapped_files_kib);
+        self.samples += 1;
+    }
+
+    /// Records that the task has used this much.
+    pub fn include(&mut self, used_kib: u64) {
+        self.used_kib = self.used_kib.max(used_kib);
+    }
+
+    /// The peak of a task that has ended. The kernel's peaks of its largest process and of its cgroup miss no spike, but
+    /// include files. So they count only as far as those can be subtracted.
+    pub fn final_kib(self, largest_process_kib: u64, cgroup_kib: u64) -> u64 {
+        let mut peak_kib = self.used_kib;
+        if self.mapped_files_kib <= MAX_PROGRAM_KIB {
+            peak_kib = peak_kib.max(largest_process_kib.saturating_sub(self.mapped_files_kib));
+        }
+        if self.samples < ENOUGH_SAMPLES {
+            peak_kib = peak_kib.max(cgroup_kib);
+        }
+        peak_kib
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_peaks_of_the_kernel_count_where_files_cannot_explain_them() {
+        // In MiB: the sampled use and mapped files, the number of samples, the kernel's two peaks, and the result.
+        let cases = [
+            ("too short for a sample", 0, 0, 0, 5, 0, 5),
+            ("short, with two processes", 10, 4, 1, 44, 80, 80),
+            ("several processes", 400, 4, 50, 104, 0, 400),
+            ("a spike between samples", 20, 4, 50, 504, 0, 500),
+            ("reads a mapped file to its end", 20, 250, 50, 320, 0, 20),
+            ("deletes a large file", 20, 4, 50, 24, 900, 20),
+        ];
+
+        for (name, used, mapped, samples, process, cgroup, expected) in cases {
+            let peak = MemoryPeak {
+                used_kib: used << 10,
+                mapped_files_kib: mapped << 10,
+                samples,
+            };
+            let found = peak.final_kib(process << 10, cgroup << 10) >> 10;
+            assert_eq!(found, expected, "{name}");
         }
     }
 }

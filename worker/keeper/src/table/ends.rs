@@ -21,7 +21,7 @@ use crate::{
     system::{
         process::{self, Reaped},
         task_tag::TaskTag,
-        usage::Usage,
+        usage::{self, MemorySample, Usage},
     },
 };
 
@@ -42,6 +42,8 @@ pub(crate) struct EndingTask {
     running: RunningProcess,
     /// The task's process lives on, as a spare.
     has_returned: bool,
+    /// The file data that the main process has read and written, where the cgroup's peak needs it.
+    file_traffic_kib: u64,
 }
 
 /// A task whose processes are all gone.
@@ -84,6 +86,7 @@ impl EndingTask {
             failure,
             running,
             has_returned,
+            file_traffic_kib,
         } = self;
         used.include(running.usage_of_others());
 
@@ -91,13 +94,22 @@ impl EndingTask {
         if !has_returned && let Some(slot) = &slot {
             slot.kill();
         }
-        let mut account = slot.as_deref().map(Slot::account).unwrap_or_default();
+        let mut account = slot
+            .as_deref()
+            .map(|slot| slot.account(file_traffic_kib))
+            .unwrap_or_default();
         account.out_of_memory |= running.was_out_of_memory;
 
         if let Some(sandbox) = sandbox {
             used.include(sandbox.take_usage());
             sandboxes.give_back(sandbox, running.spawn.overlay.as_ref());
         }
+
+        let mut memory = running.memory;
+        if account.out_of_memory {
+            memory.include(account.peak_kib);
+        }
+        used.max_memory_kib = memory.final_kib(used.max_memory_kib, account.peak_kib);
 
         let lost = streams.close(running.written);
         let input_read = running.input.and_then(|input| input.bytes_read());
@@ -146,7 +158,7 @@ impl EndedTask {
             exit_code: self.used.exit_code,
             signal: self.used.signal,
             cpu_ms: self.used.cpu_ms,
-            max_memory_kib: self.used.max_memory_kib.max(self.account.peak_kib),
+            max_memory_kib: self.used.max_memory_kib,
             detail,
             lost_bytes: self.lost.map_or(0, |lost| lost.bytes),
             input_read: self.input_read,
@@ -177,13 +189,22 @@ impl ProcessTable {
             process::signal_group(pid, libc::SIGKILL);
         }
 
+        let slot = main.running.confinement.slot.as_deref();
+        let file_traffic_kib = if slot.is_some_and(Slot::knows_peak) {
+            usage::file_traffic_kib(pid)
+        } else {
+            0
+        };
+
         // A fork server's process may have run other tasks before this one.
         let earlier_tasks_cpu_ms = self.servers.gone(pid);
         // Only an id that is no child of ours could fail, and `pids` has none of these.
         let mut used = process::reap(pid).unwrap_or(UNKNOWN_STATUS);
         used.cpu_ms = used.cpu_ms.saturating_sub(earlier_tasks_cpu_ms);
 
-        self.remove_process(pid, used)
+        let mut task = self.remove_process(pid, used)?;
+        task.file_traffic_kib = file_traffic_kib;
+        Some(task)
     }
 
     /// Reaps a child that is not a task's main process, such as a guest, a fork server or a spare.
@@ -233,9 +254,21 @@ impl ProcessTable {
         };
 
         running.was_out_of_memory = true;
-        running.reaped.max_memory_kib = running.reaped.max_memory_kib.max(used_kib);
+        running.memory.include(used_kib);
         for pid in victims {
             process::signal(*pid, libc::SIGKILL);
+        }
+    }
+
+    /// The most memory that a task was seen to use, if `main` is still its process.
+    pub fn sampled_peak_kib(&mut self, main: i32, key: Key) -> Option<u64> {
+        Some(self.process_of_task(main, key)?.memory.used_kib)
+    }
+
+    /// Records a sample of a task's memory, if `main` is still its process.
+    pub fn add_sample(&mut self, main: i32, key: Key, sample: MemorySample) {
+        if let Some(running) = self.process_of_task(main, key) {
+            running.memory.add_sample(sample);
         }
     }
 
@@ -279,6 +312,7 @@ impl ProcessTable {
             failure,
             running,
             has_returned: false,
+            file_traffic_kib: 0,
         })
     }
 

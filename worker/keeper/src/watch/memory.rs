@@ -1,16 +1,22 @@
-//! Memory limits where the machine has no cgroup for them: a thread that looks a few times a second.
+//! The memory of tasks: their present use, and limits where the machine has no cgroup for them, by a thread that looks a few
+//! times a second. The [`sampler`] finds their peaks.
 //!
 //! The thread also ends a task in which a cgroup has killed one process, since version 1 kills no more than that. A task
 //! with `own_exit_code` loses only its largest processes, either way.
 
-use std::{collections::HashMap, fs, io, os::unix::fs::MetadataExt, thread, time::Duration};
+pub(crate) mod sampler;
+mod sizes;
+mod tmpfs;
 
+use std::{collections::HashMap, thread, time::Duration};
+
+use self::sizes::{ProcessSize, Resident};
 use crate::{
+    isolation::cgroup::Slot,
     keeper::shared::Shared,
     protocol::{Reading, Readings},
     system::{
         clock::now,
-        process,
         process_tree::{self, Stat},
         task_tag::TaskTag,
     },
@@ -20,11 +26,8 @@ use crate::{
 /// The interval between two checks. A task can exceed its limit by what it allocates in that time.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// One process's share of its task's memory.
-struct ProcessSize {
-    pid: i32,
-    kib: u64,
-}
+/// Shared pages are ignored while a task's other processes have at most one in this many of its resident pages.
+const NEGLIGIBLE_SHARE: u64 = 50;
 
 /// Looks at the memory of the tasks that asked for a limit, all their processes together; sleeps while there is none.
 pub(crate) fn run(shared: &Shared) -> ! {
@@ -66,10 +69,10 @@ pub(crate) fn run(shared: &Shared) -> ! {
 /// Kills a task without a cgroup, or only its largest processes, if it is above its limit.
 fn enforce_limit(shared: &Shared, task: &Watched, members: &[(i32, Stat)]) {
     let limit_kib = task.limit_mib.saturating_mul(1024);
-    let Some(sizes) = sizes_above(members, limit_kib) else {
+    let Some(sizes) = sizes::above(members, limit_kib) else {
         return;
     };
-    let used_kib: u64 = sizes.iter().map(|size| size.kib).sum();
+    let used_kib = sizes::total_kib(&sizes);
     let victims = largest(sizes, used_kib - limit_kib);
 
     let mut table = shared.lock();
@@ -103,52 +106,42 @@ pub(crate) fn readings(shared: &Shared) -> Readings {
     let reading = |(task, members): (&Watched, Vec<(i32, Stat)>)| Reading {
         key: Some(task.key.into()),
         cpu_ms: process_tree::cpu_ms_of(members.iter().map(|(pid, _)| *pid)),
-        memory_kib: match members.as_slice() {
-            [(_, only)] => only.resident_kib(),
-            several => several
-                .iter()
-                .map(|(pid, stat)| share_kib(*pid, stat.parent))
-                .sum(),
-        },
+        memory_kib: used_kib(task, &members, 0),
     };
     Readings {
         tasks: tasks.iter().zip(members(&tasks)).map(reading).collect(),
     }
 }
 
-/// The memory of each of these processes, if together they use more than the limit.
-fn sizes_above(members: &[(i32, Stat)], limit_kib: u64) -> Option<Vec<ProcessSize>> {
-    let is_above =
-        |sizes: &[ProcessSize]| sizes.iter().map(|size| size.kib).sum::<u64>() > limit_kib;
-
-    // Resident pages are cheap to read, but count shared ones several times.
-    let resident = |(pid, stat): &(i32, Stat)| ProcessSize {
-        pid: *pid,
-        kib: stat.resident_kib(),
-    };
-    let mut sizes: Vec<ProcessSize> = members.iter().map(resident).collect();
-
-    // A process that exits between two readings passes its share on to those that are read after it. The second round
-    // finds it gone, so each process's smallest reading counts no page twice.
-    for _ in 0..2 {
-        if !is_above(&sizes) {
-            return None;
-        }
-        for (size, (pid, stat)) in sizes.iter_mut().zip(members) {
-            size.kib = share_kib(*pid, stat.parent).min(size.kib);
-        }
+/// The memory that a task uses now: anonymous pages, shared memory and files on a tmpfs, each page once. Where that is at
+/// most `floor_kib`, the result may be smaller, which saves reading the page tables.
+fn used_kib(task: &Watched, members: &[(i32, Stat)], floor_kib: u64) -> u64 {
+    let slot = task.confinement.slot.as_deref();
+    if let Some(kib) = slot.and_then(Slot::used_kib) {
+        return kib;
     }
-    is_above(&sizes).then_some(sizes)
+
+    let files_kib = tmpfs::unmapped_kib(task, members);
+    let in_processes_kib = processes_kib(members, floor_kib.saturating_sub(files_kib));
+    if files_kib == 0 {
+        return in_processes_kib;
+    }
+
+    // Pages that were mapped in between would count twice.
+    in_processes_kib + files_kib.min(tmpfs::unmapped_kib(task, members))
 }
 
-/// A process's present share of its task's memory; 0 if it has ended.
-fn share_kib(pid: i32, parent: i32) -> u64 {
-    if process::share_address_space(pid, parent) {
-        return 0;
+fn processes_kib(members: &[(i32, Stat)], floor_kib: u64) -> u64 {
+    let resident = |(pid, _): &(i32, Stat)| Resident::of(*pid).memory_kib();
+    let resident_kib: Vec<u64> = members.iter().map(resident).collect();
+    let sum_kib: u64 = resident_kib.iter().sum();
+    let largest_kib = resident_kib.into_iter().max().unwrap_or(0);
+
+    let has_one_large_process = sum_kib - largest_kib <= sum_kib / NEGLIGIBLE_SHARE;
+    if has_one_large_process {
+        return sum_kib;
     }
-    proportional_kib(pid)
-        .or_else(|| Stat::of(pid).map(|stat| stat.resident_kib()))
-        .unwrap_or(0)
+    sizes::above(members, floor_kib).map_or(0, |sizes| sizes::total_kib(&sizes))
 }
 
 /// The processes of each of these tasks.
@@ -190,57 +183,9 @@ fn ancestor(all: &HashMap<i32, Stat>, pid: i32, is_meant: impl Fn(i32) -> bool) 
         .find(|pid| is_meant(*pid))
 }
 
-/// Each page shared by n processes counts one n-th.
-fn proportional_kib(pid: i32) -> Option<u64> {
-    let path = format!("/proc/{pid}/smaps_rollup");
-    match fs::read_to_string(&path) {
-        // Root in a container lacks `CAP_SYS_PTRACE`.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            proportional(&read_as_owner(&path)?)
-        }
-        read => proportional(&read.ok()?),
-    }
-}
-
-/// Reads a file with its owner's IDs. That takes a new thread, since a change of IDs clears a thread's parent-death signal.
-#[allow(unsafe_code)]
-fn read_as_owner(path: &str) -> Option<String> {
-    let owner = fs::metadata(path).ok().filter(|owner| owner.uid() != 0)?;
-    let read = || {
-        // SAFETY: plain numbers. Both calls change only this thread.
-        unsafe {
-            libc::setfsgid(owner.gid());
-            libc::setfsuid(owner.uid());
-        }
-        fs::read_to_string(path).ok()
-    };
-    thread::scope(|scope| {
-        thread::Builder::new()
-            .spawn_scoped(scope, read)
-            .ok()?
-            .join()
-            .ok()?
-    })
-}
-
-fn proportional(rollup: &str) -> Option<u64> {
-    let line = rollup.lines().find_map(|line| line.strip_prefix("Pss:"))?;
-    line.trim().strip_suffix(" kB")?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
-
-    #[test]
-    fn this_process_is_seen_with_its_memory() {
-        let own = std::process::id() as i32;
-        let resident_kib = process_tree::all()[&own].resident_kib();
-        assert!(resident_kib > 500, "{resident_kib} KiB");
-        assert!((100..=resident_kib * 2).contains(&proportional_kib(own).unwrap()));
-    }
 
     #[test]
     fn a_process_is_of_the_nearest_that_is_watched() {

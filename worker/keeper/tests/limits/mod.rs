@@ -10,6 +10,7 @@ use worker_keeper::protocol::{
 
 use super::{
     grid::{Keeper, key, stdout, until},
+    memory,
     sandboxes::{self, run, shell, sleepers},
     upgrades::upgrade,
 };
@@ -77,6 +78,26 @@ fn memory_is_limited_and_its_peak_is_known() {
         (48..128).contains(&(exited.max_memory_kib >> 10)),
         "{exited:?}"
     );
+}
+
+#[test]
+fn the_peak_of_a_long_task_is_that_of_all_its_processes_and_temporary_files() {
+    let Some(mut keeper) = start() else { return };
+    // Each `dd` holds its buffer while it waits to write. Nothing is left when the task ends.
+    let script = "dd if=/dev/zero of=/tmp/f bs=1M count=32
+        for n in 1 2 3; do dd if=/dev/zero bs=16M count=1 | sleep 5 & done
+        wait; rm /tmp/f";
+
+    // Without a limit, version 1 gives a task no memory cgroup.
+    for (job, memory_mib) in [(1, 128), (2, 0)] {
+        keeper.send([Message::Spawn(Spawn {
+            memory_mib,
+            ..shell(&keeper, job, USER + 42 + job as u32, script)
+        })]);
+    }
+    for exited in memory::ends(&mut keeper, 2) {
+        memory::check_peak(&exited, 80);
+    }
 }
 
 /// Prints the limits at the root of the mounted hierarchies, where programs in a container look.

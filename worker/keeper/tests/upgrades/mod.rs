@@ -270,7 +270,7 @@ fn tasks_are_charged_for_their_daemons_that_end_during_an_upgrade() {
                 immediately: true,
             })]);
             let exited = keeper.exited(key(job));
-            assert!(exited.max_memory_kib >= 32 << 10, "{exited:?}");
+            assert!(exited.max_memory_kib >= 30 << 10, "{exited:?}");
         }
     }
 }

@@ -33,6 +33,16 @@ pub(super) struct Group {
     pids_events: Option<File>,
 }
 
+/// The pages that are charged to a cgroup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct MemoryUse {
+    pub anonymous_kib: u64,
+    /// Shared memory, and files on a tmpfs.
+    pub shared_kib: u64,
+    /// Other files.
+    pub cache_kib: u64,
+}
+
 impl Group {
     /// Makes a cgroup without limits. In version 1 it has the memory controller only if that is asked for.
     pub fn make(hierarchy: &Hierarchy, name: &str, with_memory: bool) -> io::Result<Group> {
@@ -197,18 +207,26 @@ impl Group {
         read(&self.pids_events, "max ").unwrap_or(0)
     }
 
-    /// The most memory that the cgroup has had, less the files that it has in the page cache now.
+    /// The present use of memory; `None` without the memory controller.
+    pub fn memory_use(&self) -> Option<MemoryUse> {
+        let stat = self.memory_file("memory.stat")?;
+        let kib = |name: &str| Some(field(&stat, name)? >> 10);
+
+        Some(MemoryUse {
+            anonymous_kib: kib(self.either("rss ", "anon "))?,
+            shared_kib: kib("shmem ")?,
+            cache_kib: kib("active_file ")? + kib("inactive_file ")?,
+        })
+    }
+
+    /// The most memory that the cgroup has had, including the page cache.
     pub fn peak_kib(&self) -> Option<u64> {
-        let text = |name| fs::read_to_string(self.memory.as_ref()?.join(name)).ok();
-        let peak = field(
-            &text(self.either("memory.max_usage_in_bytes", "memory.peak"))?,
-            "",
-        )?;
-        let stat = text("memory.stat")?;
-        Some(
-            peak.saturating_sub(field(&stat, "active_file ")? + field(&stat, "inactive_file ")?)
-                >> 10,
-        )
+        let peak = self.memory_file(self.either("memory.max_usage_in_bytes", "memory.peak"))?;
+        Some(field(&peak, "")? >> 10)
+    }
+
+    fn memory_file(&self, name: &str) -> Option<String> {
+        fs::read_to_string(self.memory.as_ref()?.join(name)).ok()
     }
 
     pub fn folders(&self) -> Vec<PathBuf> {
@@ -288,7 +306,7 @@ mod tests {
             ("memory.peak", "10240\n"),
             (
                 "memory.stat",
-                "anon 0\ninactive_file 2048\nactive_file 1024\n",
+                "anon 4096\nshmem 1024\nshmem_thp 0\ninactive_file 2048\nactive_file 1024\n",
             ),
             ("pids.events", "max 3\n"),
         ];
@@ -317,8 +335,14 @@ mod tests {
         }
         assert_eq!(
             (group.oom_kills(), group.refused_forks(), group.peak_kib()),
-            (4, 3, Some(7))
+            (4, 3, Some(10))
         );
+        let used = MemoryUse {
+            anonymous_kib: 4,
+            shared_kib: 1,
+            cache_kib: 3,
+        };
+        assert_eq!(group.memory_use(), Some(used));
         assert!(group.is_empty());
         assert!(group.entrances().len() == 1);
     }

@@ -193,6 +193,15 @@ impl Sandbox {
         }
     }
 
+    /// The device of the tmpfs that one task has to itself here, and the size of its files in KiB. `None` for a fork server,
+    /// and after an upgrade.
+    pub fn temporary_files(&self) -> Option<(u64, u64)> {
+        if self.tenant != Tenant::Task {
+            return None;
+        }
+        self.traces.as_ref()?.temporary_files().ok()
+    }
+
     /// Whether the sandbox's init has ended, and with it every other process.
     pub(super) fn has_ended(&self) -> bool {
         self.init.has_ended()

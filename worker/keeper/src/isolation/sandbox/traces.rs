@@ -1,6 +1,10 @@
 //! A task's leftovers in a sandbox besides processes: temporary files, and objects of System V and POSIX IPC.
 
-use std::{fs::File, io, os::unix::fs::FileExt};
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::{FileExt, MetadataExt},
+};
 
 use rustix::fs::fstatvfs;
 
@@ -40,6 +44,13 @@ impl Traces {
 
     pub fn are_absent(&self) -> bool {
         self.measure().is_ok_and(|now| now == self.when_new)
+    }
+
+    /// The device of the temporary files, and their size in KiB.
+    pub fn temporary_files(&self) -> io::Result<(u64, u64)> {
+        let space = fstatvfs(&self.temporary)?;
+        let used_bytes = space.f_blocks.saturating_sub(space.f_bfree) * space.f_frsize;
+        Ok((self.temporary.metadata()?.dev(), used_bytes >> 10))
     }
 
     /// Free inodes, the size of the folder of queues and the length of the tables: each changes with the first object.

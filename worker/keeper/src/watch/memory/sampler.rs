@@ -1,0 +1,64 @@
+//! The thread that samples the memory of running tasks, to find their peaks.
+//!
+//! Starting a task never wakes it, and it skips tasks that are younger than one round, so tiny tasks pay nothing.
+
+use std::{
+    collections::BTreeSet,
+    thread,
+    time::{Duration, Instant},
+};
+
+use worker_core::Key;
+
+use super::{INTERVAL, members, sizes::Resident, used_kib};
+use crate::{
+    keeper::shared::Shared,
+    system::{process_tree::Stat, usage::MemorySample},
+    table::{Watch, Watched},
+};
+
+/// The pause after a round is this multiple of its duration, which grows with the processes and their memory.
+const PAUSE_FACTOR: u32 = 50;
+/// The longest pause, so that a peak of five seconds is always sampled.
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+
+/// Samples for as long as the keeper lives.
+pub(crate) fn run(shared: &Shared) -> ! {
+    let mut seen: BTreeSet<Key> = BTreeSet::new();
+    let mut due = Instant::now();
+
+    loop {
+        thread::sleep(INTERVAL);
+
+        let mut tasks = shared.lock().watched(Watch::All);
+        let running = tasks.iter().map(|task| task.key).collect();
+        tasks.retain(|task| seen.contains(&task.key));
+        seen = running;
+
+        let start = Instant::now();
+        if tasks.is_empty() || start < due {
+            continue;
+        }
+
+        let task_members = members(&tasks);
+        for (task, members) in tasks.into_iter().zip(task_members) {
+            sample(shared, &task, &members);
+        }
+
+        let pause = (start.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+        due = Instant::now() + pause;
+    }
+}
+
+fn sample(shared: &Shared, task: &Watched, members: &[(i32, Stat)]) {
+    let Some(peak_kib) = shared.lock().sampled_peak_kib(task.main, task.key) else {
+        return;
+    };
+
+    let files = members.iter().map(|(pid, _)| Resident::of(*pid).files_kib);
+    let sample = MemorySample {
+        mapped_files_kib: files.max().unwrap_or(0),
+        used_kib: used_kib(task, members, peak_kib),
+    };
+    shared.lock().add_sample(task.main, task.key, sample);
+}
