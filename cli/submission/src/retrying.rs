@@ -7,7 +7,7 @@ use cli_base::{
         retrying::{self, MemoryGrowth, RetryOn},
     },
 };
-use proto::v1::{Cause, RetryPolicy, RetryRule};
+use proto::v1::{Cause, JobSpec, RetryPolicy, RetryRule};
 
 use super::options::RetryOptions;
 
@@ -51,6 +51,18 @@ impl RetryOptions {
             rules,
         })
     }
+}
+
+/// The warning for memory growth in a job that is never retried.
+pub fn growth_warning(spec: &JobSpec) -> Option<String> {
+    let policy = spec.retry.as_ref()?;
+    let has_growth = policy.rules.iter().any(|rule| rule.memory_factor_milli > 0);
+
+    (has_growth && policy.retries == 0).then(|| {
+        "warning: `--mem-growth` has no effect without `--retries`, because only a retry gets more memory; add \
+         `--retries 3`, for example"
+            .to_owned()
+    })
 }
 
 fn check_growth(growth: MemoryGrowth, memory_mib: Option<u64>) -> Result<(), Failure> {
