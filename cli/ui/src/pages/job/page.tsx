@@ -82,8 +82,9 @@ export function JobPage({ id, tab }: { id: bigint; tab: string | undefined }) {
 
 /** The progress that tasks have reported themselves. */
 export function reported(progress: Progress | undefined): string {
-  const { done = 0n, total = 0n, message } = progress ?? {};
-  return [total > 0n && `${count(done)} of ${count(total)}`, message].filter(Boolean).join(" · ");
+  const { done = 0n, total = 0n, jobPercent, message } = progress ?? {};
+  const ofJob = jobPercent !== undefined && `${jobPercent}% of the job`;
+  return [total > 0n && `${count(done)} of ${count(total)}`, ofJob, message].filter(Boolean).join(" · ");
 }
 
 function inUse({ usage }: Progress): string {
