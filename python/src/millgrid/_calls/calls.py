@@ -23,8 +23,13 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: The first calls of a function show how long one takes; the others wait for that at most so long.
+#: The first calls of a function are probes: each is a task of its own, and shows how long a call takes. The others wait
+#: for that. Their wait ends in another round of probes, which doubles their number, when one has run for so long.
 PROBE_SECONDS = 1.0
+#: The time between rounds while no probe has started. More probes only show the pools that more machines are needed.
+QUEUED_PROBE_SECONDS = 10.0
+#: From this number on, no further round is sent until a probe has started.
+MAX_QUEUED_PROBES = 64
 
 
 class GridFuture(Future[T]):
@@ -143,6 +148,8 @@ class Task:
     attempt: int = 0
     ended: bool = False
     running: bool = False
+    #: The time when the client learned that its process runs; none while it is queued or staged.
+    started_at: float | None = None
     #: The client has cancelled the task, since some of its calls were cancelled; the others are sent again.
     recalled: bool = False
 
@@ -171,16 +178,34 @@ class Line:
     calls: deque[Call] = field(default_factory=deque)
     #: The duration of one call; none: not known yet.
     seconds: float | None = None
-    #: The time when the first calls were sent, to learn how long they take.
-    probing_since: float | None = None
+    #: The calls that were sent while `seconds` was unknown, and the time of their latest round.
+    probes: list[Call] = field(default_factory=list)
+    probed_at: float = 0.0
+    #: The number of probes that fill the grid.
+    min_probes: int = 0
 
     def ready_at(self) -> float | None:
-        """The time from which the waiting calls may be sent; none: no call waits."""
+        """The time from which the waiting calls may be sent; none: no call waits, or only news can end their wait."""
         if not self.calls:
             return None
-        if self.chunk or self.seconds is not None or self.probing_since is None:
+        if self.chunk or self.seconds is not None:
             return 0.0
-        return self.probing_since + PROBE_SECONDS
+
+        has_open_probe = False
+        for call in self.probes:
+            if call.task is None or call.future.done():
+                continue
+            if call.task.started_at is not None:
+                return max(call.task.started_at, self.probed_at) + PROBE_SECONDS
+            has_open_probe = True
+
+        if not has_open_probe:
+            return 0.0
+        if len(self.probes) < self.min_probes:
+            return self.probed_at + PROBE_SECONDS
+        if len(self.probes) < MAX_QUEUED_PROBES:
+            return self.probed_at + QUEUED_PROBE_SECONDS
+        return None
 
 
 def inline_files_error() -> MillgridError:

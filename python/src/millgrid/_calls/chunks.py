@@ -29,9 +29,8 @@ def next_tasks(line: Line, slots: int) -> list[list[Call]]:
         chunk = line.chunk
     elif line.seconds is None:
         chunk = 1
-        if line.probing_since is None:
-            count = min(count, 2 * slots)
-            line.probing_since = time.monotonic()
+        line.min_probes = 2 * slots
+        count = min(count, max(line.min_probes, len(line.probes)))
     else:
         fair = -(-count // (2 * slots))
         chunk = max(1, min(fair, int(TASK_SECONDS / max(line.seconds, 1e-6))))
@@ -46,6 +45,9 @@ def next_tasks(line: Line, slots: int) -> list[list[Call]]:
             size = 0
         tasks[-1].append(call)
         size += len(call.arguments) + 16
+    if not line.chunk and line.seconds is None:
+        line.probes += [call for (call,) in tasks]
+        line.probed_at = time.monotonic()
     taken = {id(call) for task in tasks for call in task}
     line.calls = deque(call for call in waiting if id(call) not in taken)
     return tasks

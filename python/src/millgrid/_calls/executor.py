@@ -411,6 +411,8 @@ class GridExecutor(Executor):
             return
         for news in change.tasks:
             task = job.tasks[news.index]
+            if job.line.seconds is None:
+                self._note_start(task, news.state == jobs.TASK_STATE_RUNNING)
             if news.state in (jobs.TASK_STATE_LEASED, jobs.TASK_STATE_RUNNING):
                 self._began(task)
             elif news.state in _watch.ENDED_TASK:
@@ -423,6 +425,12 @@ class GridExecutor(Executor):
                     self._read(task, news, plain)
                     continue
                 self._elsewhere(self._read, task, news)
+
+    def _note_start(self, probe: Task, is_running: bool) -> None:
+        """Only the time for which a probe's process has run tells anything about its call."""
+        with self._changed:
+            probe.started_at = (probe.started_at or time.monotonic()) if is_running else None
+            self._notify()
 
     def _began(self, task: Task) -> None:
         with self._changed:
@@ -464,8 +472,9 @@ class GridExecutor(Executor):
             with self._changed:
                 each = found.seconds / found.count
                 line.seconds = each if line.seconds is None else (line.seconds + each) / 2
-        elif line.seconds is None:
-            line.probing_since = 0.0  # The other calls need not wait: this one's time will never be known.
+                if line.probes:
+                    line.probes.clear()
+                    self._notify()
         if found.refused is not None:
             return self._finish(task, [(call, found.refused) for call in task.calls], [])
         ended, again = [], []
