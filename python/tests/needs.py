@@ -50,3 +50,5 @@ LOOP_DEVICES = Need(
     "loop devices",
     'device=$(/sbin/losetup --find --show --read-only /bin/sh); /sbin/losetup --detach "$device"',
 )
+TMUX = Need("tmux", "tmux -V")
+CURL = Need("curl", "curl --version")

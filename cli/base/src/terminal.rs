@@ -1,7 +1,9 @@
 //! Writing to a terminal: control characters in untrusted text are replaced.
 
 pub mod colour;
+pub mod lines;
 pub mod progress;
+pub mod screen;
 pub mod signals;
 
 use std::{
@@ -27,6 +29,10 @@ pub fn size() -> Option<Size> {
     if !io::stdout().is_terminal() || is_dumb() {
         return None;
     }
+    window_size()
+}
+
+fn window_size() -> Option<Size> {
     let size = ratatui::crossterm::terminal::window_size()
         .ok()
         .filter(|size| size.columns > 0 && size.rows > 0)?;
@@ -123,32 +129,8 @@ pub fn escape_json(json: String) -> String {
     escaped
 }
 
-/// Log bytes for a terminal: newlines and tabs stay, a carriage return begins a new line, the rest of the
-/// control characters and what isn't UTF-8 are replaced. Bytes of a character that the next piece ends are kept
-/// in `rest`.
-pub fn printable(bytes: &[u8], rest: &mut Vec<u8>) -> String {
-    rest.extend_from_slice(bytes);
-    let mut text = String::with_capacity(rest.len());
-    let mut input = std::mem::take(rest);
-    let mut at = 0;
-    while at < input.len() {
-        match std::str::from_utf8(&input[at..]) {
-            Ok(valid) => {
-                text.push_str(valid);
-                at = input.len();
-            }
-            Err(error) => {
-                let valid = at + error.valid_up_to();
-                text.push_str(&String::from_utf8_lossy(&input[at..valid]));
-                let Some(length) = error.error_len() else {
-                    *rest = input.split_off(valid);
-                    break;
-                };
-                text.push('\u{fffd}');
-                at = valid + length;
-            }
-        }
-    }
+/// As [`many_lines`], but a carriage return begins a new line.
+pub fn printable(text: &str) -> String {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     many_lines(&text).into_owned()
 }
@@ -163,14 +145,24 @@ pub enum Sink {
 }
 
 impl Sink {
-    /// Writes bytes of a log: as they are to a file or a pipe, printable to a terminal.
-    pub fn write(self, bytes: &[u8], rest: &mut Vec<u8>) -> io::Result<()> {
-        let terminal = match self {
+    /// Whether the stream is a terminal.
+    pub fn is_terminal(self) -> bool {
+        match self {
             Self::Stdout => io::stdout().is_terminal(),
             Self::Stderr => io::stderr().is_terminal(),
-        };
-        let text = terminal.then(|| printable(bytes, rest));
-        let bytes = text.as_deref().map_or(bytes, str::as_bytes);
+        }
+    }
+
+    /// Writes text: as it is to a file or a pipe, and printable to a terminal.
+    pub fn write_text(self, text: &str) -> io::Result<()> {
+        if self.is_terminal() {
+            self.write(printable(text).as_bytes())
+        } else {
+            self.write(text.as_bytes())
+        }
+    }
+
+    fn write(self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Stdout => {
                 let mut out = io::stdout().lock();
@@ -185,7 +177,7 @@ impl Sink {
 /// A remark for people on stderr, unless they asked for quiet.
 pub fn note(quiet: bool, text: &str) {
     if !quiet {
-        let _ = io::stderr().write_all(format!("{}\n", one_line(text)).as_bytes());
+        let _ = screen::write_note(&format!("{}\n", one_line(text)));
     }
 }
 
@@ -195,16 +187,15 @@ mod tests {
 
     #[test]
     fn control_characters_do_not_reach_a_terminal() {
-        let table: [(&[u8], &str); 6] = [
-            (b"plain\n\ttext\n", "plain\n\ttext\n"),
-            (b"\x1b[31mred\x07", "\u{fffd}[31mred\u{fffd}"),
-            (b"10%\r20%\r\n", "10%\n20%\n"),
-            ("\u{9b}2J".as_bytes(), "\u{fffd}2J"),
-            (b"\xff\xfe", "\u{fffd}\u{fffd}"),
-            ("é\u{202e}".as_bytes(), "é\u{fffd}"),
+        let table = [
+            ("plain\n\ttext\n", "plain\n\ttext\n"),
+            ("\x1b[31mred\x07", "\u{fffd}[31mred\u{fffd}"),
+            ("10%\r20%\r\n", "10%\n20%\n"),
+            ("\u{9b}2J", "\u{fffd}2J"),
+            ("é\u{202e}", "é\u{fffd}"),
         ];
-        for (bytes, expected) in table {
-            assert_eq!(printable(bytes, &mut Vec::new()), expected, "{bytes:?}");
+        for (text, expected) in table {
+            assert_eq!(printable(text), expected, "{text:?}");
         }
         assert_eq!(one_line("a\nb\x1b"), "a\u{fffd}b\u{fffd}");
     }
@@ -215,13 +206,5 @@ mod tests {
         let json = escape_json(serde_json::to_string(text).unwrap());
         assert_eq!(json, r#""é\u001b\u007f\u009b\\\u202e\u2028""#);
         assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
-    }
-
-    #[test]
-    fn a_character_cut_in_two_is_whole_again() {
-        let mut rest = Vec::new();
-        assert_eq!(printable(&"é".as_bytes()[..1], &mut rest), "");
-        assert_eq!(printable(&"é".as_bytes()[1..], &mut rest), "é");
-        assert!(rest.is_empty());
     }
 }

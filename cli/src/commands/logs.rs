@@ -39,7 +39,7 @@ pub struct Args {
     /// Only standard error
     #[arg(long)]
     stderr: bool,
-    /// Only the last lines of each task and stream
+    /// Only the last lines of each task and stream; a terminal shows the last state of a progress bar
     #[arg(long, value_name = "N")]
     tail: Option<usize>,
     /// Only lines that were written within this time, e.g. 5m

@@ -1,6 +1,7 @@
 // Tests without a browser.
 
 import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
 import { expect, test } from "@playwright/test";
 import { FrameDecoder } from "../src/logs/call-frames";
 import { Lines, LineWriter, MAX_LINES } from "../src/logs/lines";
@@ -23,6 +24,17 @@ function linesOf(text: string, chunkBytes: number): Lines {
     writer.write(bytes.subarray(start, start + chunkBytes));
   return lines;
 }
+
+test("progress bars end in the same state as on the command line", () => {
+  const table = readFileSync(new URL("../../base/src/terminal/redraws.json", import.meta.url), "utf8");
+  for (const [name, log, expected] of JSON.parse(table) as [string, string, string[]][]) {
+    for (const chunkBytes of [1, 7, 65_536]) {
+      const texts = linesOf(log, chunkBytes).all.map((line) => line.text);
+      // A bar that was shown and then erased leaves an empty line.
+      expect(texts.join("\n").trimEnd(), name).toBe(expected.join("\n"));
+    }
+  }
+});
 
 test("a log reads the same however it is cut into messages", () => {
   const text = `größe\r\n\n\x1b[1;31mred\x1b[0m\n10%\r50%\r100%\n\x1b]8;;http://a\x07link\n${"x".repeat(4001)}\nopen`;

@@ -35,6 +35,7 @@ from ._errors import MillgridError
 from ._files import Inputs, add_file
 from ._grammar import literal, refuse
 from ._jobs import TAIL_LINES, Job
+from ._redraws import last_lines
 from ._ship.project import Project
 from ._names import with_numbers
 from ._spec import Needs, Options, build
@@ -413,7 +414,7 @@ def _tail(job: Job | None) -> str:
         lines = list(job.logs(index=0, tail_bytes=4096)) if job is not None else []
     except MillgridError:
         return ""
-    return "\n" + "".join(lines[-TAIL_LINES:]).rstrip() if lines else ""
+    return "\n" + last_lines(lines, TAIL_LINES).rstrip() if lines else ""
 
 
 def _is_loopback(endpoint: str) -> bool:

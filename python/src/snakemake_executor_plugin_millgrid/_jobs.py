@@ -17,6 +17,7 @@ from snakemake_interface_common.exceptions import WorkflowError
 import millgrid
 from millgrid import _watch
 from millgrid._grammar import literal
+from millgrid._redraws import last_states
 
 if TYPE_CHECKING:
     from snakemake_interface_executor_plugins.executors.base import SubmittedJobInfo
@@ -147,7 +148,7 @@ class GridJobs:
         path = Path(".snakemake/millgrid_logs", rule(sent.info.job), f"{sent.job.id}.log").absolute()
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("".join(lines))
-        tail = "".join(f"        {line.rstrip()}\n" for line in lines[-TAIL_LINES:])
+        tail = "".join(f"        {line.rstrip()}\n" for line in last_states(lines)[-TAIL_LINES:])
         return f"{what}\n{tail}", str(path)
 
     def seconds_to_explain(self) -> float:

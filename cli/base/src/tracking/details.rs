@@ -140,11 +140,10 @@ async fn sample(grid: &client::Grid, job_id: u64, index: u64) -> Option<Vec<Stri
             bytes.extend_from_slice(&piece.data);
         }
         bytes.truncate(SAMPLE_BYTES);
-        let text = terminal::printable(&bytes, &mut Vec::new()).replace('\t', "    ");
-        let mut lines: Vec<String> = text
-            .lines()
+        let mut lines: Vec<String> = terminal::lines::last_states(&bytes)
+            .iter()
             .filter(|line| !line.trim().is_empty())
-            .map(str::to_owned)
+            .map(|line| terminal::many_lines(line).replace('\t', "    "))
             .collect();
         if !lines.is_empty() {
             return Some(lines.split_off(lines.len().saturating_sub(SAMPLE_LINES)));

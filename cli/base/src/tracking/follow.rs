@@ -21,7 +21,7 @@ use crate::{
     connection::context,
     failure::Failure,
     grammar::pattern::Pattern,
-    terminal::{self, Sink},
+    terminal::{self, Sink, screen::LogWriter},
     view::{
         call_frames::FrameDecoder,
         outcome,
@@ -34,7 +34,7 @@ const PARALLEL_TASKS: usize = 16;
 /// When a job has ended and nothing came of its logs for so many rounds in which the grid answered, nothing more will.
 const MAX_IDLE_ROUNDS: u32 = 5;
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// Lines of several tasks are buffered until complete. A line longer than this is split, with a warning.
+/// For a file or a pipe, lines of several tasks are buffered until complete. A line longer than this is split, with a warning.
 const MAX_LINE_BYTES: usize = 16 << 20;
 
 /// The choice of logs, and the options for showing them.
@@ -74,18 +74,16 @@ pub struct Printer {
     /// `42.7 | ` in front of each line, when there are several.
     prefix: Option<String>,
     selection: Selection,
-    stdout: Unfinished,
-    stderr: Unfinished,
+    stdout: Output,
+    stderr: Output,
     frames: Option<FrameDecoder>,
 }
 
-/// The bytes of one stream that are held back until more arrive.
-#[derive(Default)]
-struct Unfinished {
-    /// The line that has not ended yet, where lines are prefixed or filtered.
+/// The output of one stream.
+struct Output {
+    writer: LogWriter,
+    /// The line that has not ended yet, where lines for a file or a pipe are prefixed or filtered.
     line: Vec<u8>,
-    /// Bytes of a character that has not ended yet, on a terminal.
-    character: Vec<u8>,
 }
 
 impl Printer {
@@ -93,12 +91,47 @@ impl Printer {
     pub fn new(job: u64, index: u64, several: bool, selection: &Selection) -> Self {
         let prefix = (several || selection.named).then(|| format!("{job}.{index} | "));
         let frames = selection.function.as_deref().map(FrameDecoder::new);
+
+        let output = |sink| {
+            let grep = selection.grep.clone();
+            let matches = move |line: &str| {
+                grep.as_ref()
+                    .is_none_or(|grep| grep.matches(line.as_bytes()))
+            };
+            Output {
+                writer: LogWriter::with_prefix(sink, prefix.clone().unwrap_or_default(), matches),
+                line: Vec::new(),
+            }
+        };
+        let stdout = if selection.all_to_stderr {
+            output(Sink::Stderr)
+        } else {
+            output(Sink::Stdout)
+        };
+        let stderr = output(Sink::Stderr);
+
         Self {
             prefix,
             selection: selection.clone(),
-            stdout: Unfinished::default(),
-            stderr: Unfinished::default(),
+            stdout,
+            stderr,
             frames,
+        }
+    }
+
+    /// Whether a stream is shown as the last states of its lines, and not as its bytes or as sentences.
+    pub fn shows_last_states(&self, stream: LogStream) -> bool {
+        match stream {
+            LogStream::Stderr => self.stderr.writer.is_terminal(),
+            _ => self.stdout.writer.is_terminal() && self.frames.is_none(),
+        }
+    }
+
+    /// See [`LogWriter::keep_last`].
+    pub fn keep_last(&mut self, stream: LogStream, lines: usize) {
+        match stream {
+            LogStream::Stderr => self.stderr.writer.keep_last(lines),
+            _ => self.stdout.writer.keep_last(lines),
         }
     }
 
@@ -142,32 +175,34 @@ impl Printer {
         terminal::note(self.selection.quiet, &note);
     }
 
-    /// Writes bytes of a stream: at once, or in whole lines if lines are prefixed or filtered.
+    /// Writes bytes of a stream: at once, or in whole lines if lines for a file or a pipe are prefixed or filtered.
     fn write(&mut self, stream: LogStream, data: &[u8]) -> Result<(), Failure> {
-        let (unfinished, sink) = match stream {
-            LogStream::Stderr => (&mut self.stderr, Sink::Stderr),
-            _ if self.selection.all_to_stderr => (&mut self.stdout, Sink::Stderr),
-            _ => (&mut self.stdout, Sink::Stdout),
+        let (output, other) = match stream {
+            LogStream::Stderr => (&mut self.stderr, &mut self.stdout),
+            _ => (&mut self.stdout, &mut self.stderr),
         };
+        if !data.is_empty() {
+            other.writer.settle()?;
+        }
 
         let grep = self.selection.grep.as_ref();
         let needs_whole_lines = self.prefix.is_some() || grep.is_some();
-        if !needs_whole_lines {
-            return Ok(sink.write(data, &mut unfinished.character)?);
+        if output.writer.is_terminal() || !needs_whole_lines {
+            return Ok(output.writer.write(data)?);
         }
 
         let prefix = self.prefix.as_deref().unwrap_or_default();
         let is_line_too_long =
-            unfinished.line.len() + data.len() > MAX_LINE_BYTES && !data.contains(&b'\n');
+            output.line.len() + data.len() > MAX_LINE_BYTES && !data.contains(&b'\n');
         if is_line_too_long {
-            unfinished.line.push(b'\n');
+            output.line.push(b'\n');
             let max_mib = MAX_LINE_BYTES >> 20;
             let note = format!("{prefix}a line of more than {max_mib} MiB was split here");
             terminal::note(self.selection.quiet, &note);
         }
 
-        let text = prefixed(prefix, grep, &mut unfinished.line, data);
-        Ok(sink.write(&text, &mut unfinished.character)?)
+        let text = prefixed(prefix, grep, &mut output.line, data);
+        Ok(output.writer.write(&text)?)
     }
 
     /// Writes what was held back, and ends a last line that has no newline.
@@ -182,7 +217,12 @@ impl Printer {
         if !self.stderr.line.is_empty() {
             self.write(LogStream::Stderr, b"\n")?;
         }
-        Ok(())
+        self.finish_open_lines()
+    }
+
+    fn finish_open_lines(&mut self) -> Result<(), Failure> {
+        self.stdout.writer.finish()?;
+        Ok(self.stderr.writer.finish()?)
     }
 }
 
@@ -240,10 +280,17 @@ pub async fn copy(
     copied_pieces: &AtomicU64,
 ) -> Result<(), Failure> {
     let mut logs = grid.jobs().logs(request);
+    let mut attempt = None;
     loop {
         match logs.next().await {
             Ok(Some(piece)) => {
                 copied_pieces.fetch_add(1, Ordering::Relaxed);
+
+                // A retry must not draw over the last bar of the attempt before.
+                let previous = attempt.replace(piece.attempt);
+                if previous.is_some_and(|previous| previous != piece.attempt) {
+                    printer.finish_open_lines()?;
+                }
                 printer.piece(piece.stream, &piece.data, piece.lost_bytes)?;
             }
             Ok(None) => return printer.finish(),
@@ -317,6 +364,7 @@ pub async fn job(
         followers.follow_listed_tasks(grid).await?;
     }
     followers.finish().await?;
+    followers.copies.shutdown().await;
     Ok(newest)
 }
 

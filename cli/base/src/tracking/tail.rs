@@ -2,12 +2,14 @@
 
 use proto::v1::{LogStream, ReadLogsRequest};
 
-use crate::{failure::Failure, tracking::follow::Printer};
+use crate::{failure::Failure, terminal::lines::last_states, tracking::follow::Printer};
 
 /// First window from the end of a stream, in bytes; it grows until it holds the lines.
 const FIRST_WINDOW: i64 = 64 << 10;
 /// The most bytes that are read from the end of a log to find its last lines.
 const MAX_WINDOW: i64 = 1 << 30;
+/// The same for an excerpt, which must not be held up by hours of redraws.
+const MAX_EXCERPT_WINDOW: i64 = 4 << 20;
 
 /// Prints the last lines of each selected stream, and leaves the request behind them.
 pub async fn print(
@@ -21,7 +23,14 @@ pub async fn print(
         if selected != LogStream::Unspecified && selected != stream {
             continue;
         }
-        let tail = read(grid, request, stream, lines).await?;
+
+        let tail = if lines > 0 && printer.shows_last_states(stream) {
+            printer.keep_last(stream, lines);
+            let is_enough = |content: &[u8]| has_more_states(content, lines);
+            read_window(grid, request, stream, MAX_WINDOW, is_enough).await?
+        } else {
+            read(grid, request, stream, lines).await?
+        };
         printer.piece(stream, &tail.content, tail.lost_bytes)?;
         let end = tail.end;
         match stream {
@@ -41,12 +50,47 @@ pub struct Tail {
     end: i64,
 }
 
-/// Reads the last lines of one stream.
+/// Reads the last lines of one stream, with every byte.
 pub async fn read(
     grid: &client::Grid,
     request: &ReadLogsRequest,
     stream: LogStream,
     lines: usize,
+) -> Result<Tail, Failure> {
+    let is_enough = |content: &[u8]| cut(content, lines) > 0;
+    let mut tail = read_window(grid, request, stream, MAX_WINDOW, is_enough).await?;
+
+    let start = cut(&tail.content, lines);
+    tail.content.drain(..start);
+    Ok(tail)
+}
+
+/// Reads the last lines of one stream, each in its last state. Control characters are not replaced.
+pub async fn excerpt(
+    grid: &client::Grid,
+    request: &ReadLogsRequest,
+    stream: LogStream,
+    lines: usize,
+) -> Result<Vec<String>, Failure> {
+    let is_enough = |content: &[u8]| has_more_states(content, lines);
+    let tail = read_window(grid, request, stream, MAX_EXCERPT_WINDOW, is_enough).await?;
+
+    let mut states = last_states(&tail.content);
+    Ok(states.split_off(states.len().saturating_sub(lines)))
+}
+
+/// One line more is needed, because a window begins in the middle of one.
+fn has_more_states(content: &[u8], lines: usize) -> bool {
+    last_states(content).len() > lines
+}
+
+/// Reads more and more of the end of a stream, until that is enough.
+async fn read_window(
+    grid: &client::Grid,
+    request: &ReadLogsRequest,
+    stream: LogStream,
+    max_window: i64,
+    is_enough: impl Fn(&[u8]) -> bool,
 ) -> Result<Tail, Failure> {
     let mut window = FIRST_WINDOW;
     loop {
@@ -64,14 +108,13 @@ pub async fn read(
             lost += piece.lost_bytes;
         }
         let start = start.unwrap_or(0);
-        let from = cut(&content, lines);
         // With a time to begin at, fewer bytes come than the window has room for.
         let is_short = content.len() as u64 + lost < window as u64;
-        let all_there = start == 0 || is_short || from > 0 || window >= MAX_WINDOW;
+        let all_there = start == 0 || is_short || window >= max_window || is_enough(&content);
         if all_there {
             let end = start as i64 + content.len() as i64 + lost as i64;
             return Ok(Tail {
-                content: content.split_off(from),
+                content,
                 lost_bytes: lost,
                 end,
             });

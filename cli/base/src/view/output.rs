@@ -284,7 +284,7 @@ pub fn tab_separated(first: &str, second: &str) -> Result<(), Failure> {
 /// Writes a document whose format does its own quoting (TOML, HTML, indented JSON): exactly to a file or a pipe, and
 /// without control characters to a terminal.
 pub fn document(text: &str) -> Result<(), Failure> {
-    Ok(Sink::Stdout.write(format!("{text}\n").as_bytes(), &mut Vec::new())?)
+    Ok(Sink::Stdout.write_text(&format!("{text}\n"))?)
 }
 
 /// Writes a value as one line of JSON, whatever format was asked for.

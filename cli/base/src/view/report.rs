@@ -90,7 +90,7 @@ fn escaped(text: &str) -> String {
     let mut letters = text.chars();
     let mut text: String = letters.by_ref().take(MAX_TEXT).collect();
     text.extend(letters.next().map(|_| '…'));
-    terminal::printable(text.as_bytes(), &mut Vec::new())
+    terminal::printable(&text)
         .replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cli_base::{
     connection::context,
+    terminal::lines::last_states,
     tracking::tail,
     view::call_frames::{self, FrameDecoder},
 };
@@ -43,30 +44,22 @@ pub async fn tail(explanation: &Explanation, grid: &client::Grid) -> Option<Stri
         grid.deadline()
             .map_or(until, |deadline| deadline.min(until)),
     );
-    let read = async |stream| {
-        Some(
-            tail::read(&grid, &request, stream, LINES)
-                .await
-                .ok()?
-                .content,
-        )
+    let job = context::job(&grid, explanation.job_id).await.ok()?;
+    let excerpt = async |stream| tail::excerpt(&grid, &request, stream, LINES).await.ok();
+
+    let stdout = match call_frames::function(&job) {
+        Some(function) => {
+            let tail = tail::read(&grid, &request, LogStream::Stdout, LINES).await;
+            let mut frames = FrameDecoder::new(&function);
+            last_states(&[frames.piece(&tail.ok()?.content), frames.finish()].concat())
+        }
+        None => excerpt(LogStream::Stdout).await?,
     };
-    let mut stdout = read(LogStream::Stdout).await?;
-    let stderr = read(LogStream::Stderr).await?;
-    if let Some(function) =
-        call_frames::function(&context::job(&grid, explanation.job_id).await.ok()?)
-    {
-        let mut frames = FrameDecoder::new(&function);
-        stdout = [frames.piece(&stdout), frames.finish()].concat();
-    }
+    let stderr = excerpt(LogStream::Stderr).await?;
     Some(joined(&stdout, &stderr)).filter(|tail| !tail.is_empty())
 }
 
-fn joined(stdout: &[u8], stderr: &[u8]) -> String {
-    let stdout = String::from_utf8_lossy(stdout);
-    let stderr = String::from_utf8_lossy(stderr);
-    let stdout: Vec<&str> = stdout.lines().collect();
-    let stderr: Vec<&str> = stderr.lines().collect();
+fn joined(stdout: &[String], stderr: &[String]) -> String {
     let of_stdout = stdout
         .len()
         .min(LINES.saturating_sub(stderr.len()).max(MIN_STDOUT_LINES));
@@ -87,11 +80,11 @@ mod tests {
     fn errors_have_most_of_the_lines_and_output_some() {
         let lines = |name: &str, count: usize| {
             (0..count)
-                .map(|at| format!("{name}{at}\n"))
-                .collect::<String>()
+                .map(|at| format!("{name}{at}"))
+                .collect::<Vec<_>>()
         };
         let check = |stdout: usize, stderr: usize, expected: (usize, usize)| {
-            let tail = joined(lines("o", stdout).as_bytes(), lines("e", stderr).as_bytes());
+            let tail = joined(&lines("o", stdout), &lines("e", stderr));
             let count = |letter| tail.lines().filter(|line| line.starts_with(letter)).count();
             assert_eq!((count('o'), count('e')), expected, "{stdout} and {stderr}");
             let last_o = stdout.wrapping_sub(1);

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use cli_base::terminal;
+use cli_base::terminal::{self, lines::Lines};
 use proto::v1::LogStream;
 
 /// Lines that are kept.
@@ -11,16 +11,30 @@ pub const LINES: usize = 2000;
 pub const LINE_BYTES: usize = 1000;
 
 /// Both streams of a task, in the order in which their lines arrived.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Log {
     whole: VecDeque<String>,
-    /// For each stream: the line that has not ended, and the bytes of a character that has not.
-    open: [(String, Vec<u8>); 2],
+    streams: [Lines; 2],
+    /// The lines of both streams that may still change.
+    open: Vec<String>,
     attempt: u32,
     /// Lines between the bottom of the screen and the end; at 0 the screen follows the log.
     pub back: usize,
     /// Columns hidden on the left.
     pub left: u16,
+}
+
+impl Default for Log {
+    fn default() -> Self {
+        Self {
+            whole: VecDeque::new(),
+            streams: [Lines::new(LINE_BYTES), Lines::new(LINE_BYTES)],
+            open: Vec::new(),
+            attempt: 0,
+            back: 0,
+            left: 0,
+        }
+    }
 }
 
 impl Log {
@@ -31,19 +45,13 @@ impl Log {
             self.remark(&format!("attempt {}", piece.attempt));
         }
         let stream = usize::from(piece.stream == LogStream::Stderr);
-        let (mut line, mut rest) = std::mem::take(&mut self.open[stream]);
-        for letter in terminal::printable(&piece.data, &mut rest)
-            .replace('\t', "    ")
-            .chars()
-        {
-            if letter == '\n' || line.len() >= LINE_BYTES {
-                self.push(std::mem::take(&mut line));
-            }
-            if letter != '\n' {
-                line.push(letter);
-            }
+        if !piece.data.is_empty() {
+            self.streams[1 - stream].settle();
+            self.take_lines();
         }
-        self.open[stream] = (line, rest);
+        self.streams[stream].write(&piece.data);
+        self.take_lines();
+
         if piece.lost_bytes > 0 {
             self.remark(&format!(
                 "{} bytes were lost with their worker",
@@ -54,23 +62,25 @@ impl Log {
 
     /// Ends the open lines, and adds one that is not the task's.
     pub fn remark(&mut self, text: &str) {
-        for (line, _) in std::mem::take(&mut self.open)
-            .into_iter()
-            .filter(|(line, _)| !line.is_empty())
-        {
-            self.push(line);
-        }
+        self.streams.iter_mut().for_each(Lines::finish);
+        self.take_lines();
         self.push(format!("-- {text} --"));
     }
 
     /// The lines, oldest first.
     pub fn lines(&self) -> Vec<&str> {
-        let open = self
-            .open
-            .iter()
-            .map(|(line, _)| line)
-            .filter(|line| !line.is_empty());
-        self.whole.iter().chain(open).map(String::as_str).collect()
+        let all = self.whole.iter().chain(&self.open);
+        all.map(String::as_str).collect()
+    }
+
+    fn take_lines(&mut self) {
+        let finished = self.streams.each_mut().map(Lines::take_finished);
+        for line in finished.iter().flatten() {
+            self.push(printable(line));
+        }
+
+        let open = self.streams.iter().flat_map(Lines::open);
+        self.open = open.map(|line| printable(line.text())).collect();
     }
 
     fn push(&mut self, line: String) {
@@ -82,4 +92,8 @@ impl Log {
             self.back = (self.back + 1).min(LINES);
         }
     }
+}
+
+fn printable(line: &str) -> String {
+    terminal::many_lines(line).replace('\t', "    ")
 }

@@ -13,7 +13,10 @@ from functools import partial
 from .. import _logs
 from .._errors import MillgridError
 from .._grid import Grid
+from .._notebook import in_notebook
 from .._notice import logger
+from .._redraws import last_states
+from .._text import printable
 from .._wire import jobs
 
 #: Tasks of an executor that are streamed while they run. The output of further ones is printed when they end.
@@ -74,9 +77,11 @@ class Stream:
 
     def _print(self) -> None:
         try:
+            is_screen = in_notebook() or sys.stdout.isatty()
             for line in self._lines():
-                text = line.removesuffix("\n")
-                sys.stdout.write(f"{self._label}.{line.task} | {text}\n")
+                texts = _for_screen(line) if is_screen else [line.removesuffix("\n")]
+                for text in texts:
+                    sys.stdout.write(f"{self._label}.{line.task} | {text}\n")
                 sys.stdout.flush()
                 self._printed += 1
         except MillgridError as error:
@@ -84,6 +89,13 @@ class Stream:
         except (OSError, ValueError):
             # Standard output is closed, as after `| head`. The calls go on.
             pass
+
+
+def _for_screen(line: str) -> list[str]:
+    """The last state of a line. The redraw of an inner bar has none, since its outer bar has been printed already."""
+    if not line.strip():
+        return [""]
+    return [printable(text) for text in last_states([line]) if text]
 
 
 class TaskStreams:
