@@ -5,7 +5,7 @@
 //! with `own_exit_code` loses only its largest processes, either way.
 
 pub(crate) mod sampler;
-mod sizes;
+pub(crate) mod sizes;
 mod tmpfs;
 
 use std::{collections::HashMap, thread, time::Duration};

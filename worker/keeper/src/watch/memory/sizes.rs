@@ -98,24 +98,27 @@ pub(super) fn field_kib(text: &str, name: &str) -> Option<u64> {
 /// Reads a file in `/proc/PID` that only the process's owner may read.
 pub(super) fn read_of_process(pid: i32, name: &str) -> Option<String> {
     let path = format!("/proc/{pid}/{name}");
-    let bytes = with_access(&path, || fs::read(&path))?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    match read_text(&path) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => read_as_owner(&path),
+        text => text.ok(),
+    }
 }
 
-/// Runs `read`, and if that is denied, again with the IDs of the owner of `path`: root in a container lacks
-/// `CAP_SYS_PTRACE`. That takes a new thread, since a change of IDs clears a thread's parent-death signal.
-#[allow(unsafe_code)]
-pub(super) fn with_access<T: Send>(
-    path: &str,
-    read: impl Fn() -> io::Result<T> + Sync,
-) -> Option<T> {
-    match read() {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-        result => return result.ok(),
-    }
+/// Reads a file with its owner's IDs.
+pub(crate) fn read_as_owner(path: &str) -> Option<String> {
+    as_owner(path, || read_text(path))
+}
 
+fn read_text(path: &str) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
+}
+
+/// Runs `read` with the IDs of the owner of `path`, because root in a container lacks `CAP_SYS_PTRACE`. That takes a new
+/// thread, since a change of IDs clears a thread's parent-death signal.
+#[allow(unsafe_code)]
+pub(super) fn as_owner<T: Send>(path: &str, read: impl Fn() -> io::Result<T> + Sync) -> Option<T> {
     let owner = fs::metadata(path).ok().filter(|owner| owner.uid() != 0)?;
-    let read_as_owner = || {
+    let switch_and_read = || {
         // SAFETY: plain numbers. Both calls change only this thread.
         unsafe {
             libc::setfsgid(owner.gid());
@@ -125,7 +128,7 @@ pub(super) fn with_access<T: Send>(
     };
     thread::scope(|scope| {
         thread::Builder::new()
-            .spawn_scoped(scope, read_as_owner)
+            .spawn_scoped(scope, switch_and_read)
             .ok()?
             .join()
             .ok()?

@@ -26,7 +26,12 @@ pub(super) fn unmapped_kib(task: &Watched, members: &[(i32, Stat)]) -> u64 {
     let mut open: HashMap<FileId, u64> = HashMap::new();
     for (pid, _) in members {
         let directory = format!("/proc/{pid}/fd");
-        let files = sizes::with_access(&directory, || written_files(&directory));
+        let files = match written_files(&directory) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                sizes::as_owner(&directory, || written_files(&directory))
+            }
+            files => files.ok(),
+        };
         open.extend(files.unwrap_or_default());
     }
     open.retain(|(device, _), _| Some(*device) != own_device);
