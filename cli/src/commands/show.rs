@@ -132,10 +132,11 @@ pub async fn tasks(
     Ok(tasks)
 }
 
-/// The view of a job, with those of its results that are out of date.
+/// The view of a job, with its stragglers and those of its results that are out of date.
 async fn checked_view(job: &v1::Job, grid: &client::Grid) -> Job {
     let mut view = Job::from(job);
     view.out_of_date = results::out_of_date(job, grid).await.map(OutOfDate::from);
+    view.stragglers = task_reports::stragglers_of(grid, job).await;
     view
 }
 
@@ -224,6 +225,9 @@ async fn screens(
                         output::lines(
                             view::usage::live(&usage).map(|words| format!("  using     {words}")),
                         )?;
+                        let found =
+                            task_reports::stragglers(grid, only.job_id, Some(only.index)).await;
+                        output::lines(found.iter().flat_map(|one| one.lines(only.job_id)))?;
                     }
                     if args.attempts {
                         output::line("")?;

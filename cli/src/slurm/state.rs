@@ -94,7 +94,7 @@ fn failed(cause: Cause) -> State {
         Cause::Unspecified | Cause::ExitCode | Cause::Gang => FAILED,
         Cause::Signal => KILLED,
         Cause::OutOfMemory => OUT_OF_MEMORY,
-        Cause::TimeLimit => TIMEOUT,
+        Cause::TimeLimit | Cause::Stalled => TIMEOUT,
         Cause::QueueTimeLimit => DEADLINE,
         Cause::SpotReclaimed | Cause::Preempted => PREEMPTED,
         Cause::WorkerLost => NODE_FAIL,

@@ -99,6 +99,10 @@ job_options! {
         #[arg(long, env = "MILLGRID_SUBMIT_TIME", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true, help_heading = "Time limits")]
         #[serde(rename = "time_limit", with = "One::<Time>")]
         time: Option<Duration> => time_limit,
+        /// Stop an attempt that writes no output and reports no progress for this long, e.g. 30m [default: none]
+        #[arg(long, env = "MILLGRID_SUBMIT_STALL", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true, help_heading = "Time limits")]
+        #[serde(with = "One::<Time>")]
+        stall: Option<Duration> => stall,
         /// Fail a task that hasn't started within this time, e.g. 1h [default: none]
         #[arg(long, env = "MILLGRID_SUBMIT_QUEUE_TIME", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true, help_heading = "Time limits")]
         #[serde(rename = "queue_time_limit", with = "One::<Time>")]
@@ -360,10 +364,10 @@ job_options! {
         #[arg(long, env = "MILLGRID_SUBMIT_RETRIES", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(..=i64::from(limits::RETRIES)), help_heading = "Retries")]
         #[serde(with = "One::<Whole<0, { limits::RETRIES as i64 }>>")]
         retries: Option<u32>,
-        /// Retry only after these causes: exit_code, exit_code=75,76, signal, out_of_memory, time_limit; may be repeated [default: all four]
+        /// Retry only after these causes: exit_code, exit_code=75,76, signal, out_of_memory, time_limit, stalled; may be repeated [default: all]
         #[arg(long, env = "MILLGRID_SUBMIT_RETRY_ON", hide_env = true, value_parser = retrying::retry_on, value_name = "CAUSE,...", help_heading = "Retries")]
         #[serde(rename = "on", with = "List::<RetryCause>")]
-        #[schemars(description = "The failures to retry: `exit_code`, `signal`, `out_of_memory`, `time_limit`, or a table")]
+        #[schemars(description = "The failures to retry: `exit_code`, `signal`, `out_of_memory`, `time_limit`, `stalled`, or a table")]
         retry_on: Vec<RetryOn>,
         /// Delay before a retry, which doubles from MIN up to MAX [default: 1s..5m]
         #[arg(long, env = "MILLGRID_SUBMIT_BACKOFF", hide_env = true, value_parser = retrying::backoff, value_name = "MIN..MAX", allow_hyphen_values = true, help_heading = "Retries")]

@@ -25,7 +25,7 @@
 //! - **10**: results that name their attempt, one admission for all runnable work, outboxes that keep every end, reservations
 //!   under shared limits, an allowance for children beyond a budget, and commands' own exit codes.
 //! - **11**: evictions that make room under a shared limit, and superseded results that stay readable for `job:` inputs.
-//!   Faults of workers' GPUs, and each attempt's use of its GPUs.
+//!   Faults of workers' GPUs, and each attempt's use of its GPUs. Stall limits.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
@@ -166,6 +166,8 @@ pub enum Feature {
     GpuFaults,
     /// An attempt keeps its use of its GPUs.
     GpuUsage,
+    /// Attempts may end as `stalled`, and the label `stall` of a session follows the release of its agent.
+    Stalls,
 }
 
 impl Feature {
@@ -227,6 +229,7 @@ impl Feature {
             | Self::SharedLimitPreemption
             | Self::ReadableSuperseded
             | Self::GpuFaults
+            | Self::Stalls
             | Self::GpuUsage => 11,
         }
     }
@@ -303,6 +306,9 @@ impl Transition<'_> {
         }
         if raise.version == Feature::TaskInputs.since() {
             self.state.expect_upgraded_workers(proto::inputs::LABEL);
+        }
+        if raise.version == Feature::Stalls.since() {
+            self.state.expect_upgraded_workers(proto::stall::LABEL);
         }
         if raise.version == Feature::GpuFaults.since() {
             self.state.expect_declared_gpus();

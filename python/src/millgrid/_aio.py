@@ -19,6 +19,7 @@ from ._jobs import Job
 from ._logs import LogLine
 from ._plot import Plot
 from ._schedules import Overlap, Schedule, ScheduleRun
+from ._stragglers import Straggler
 from ._views import Event, Explanation, JobInfo, OutputObject, Plan, Progress, Queue, Tasks, Worker
 
 if TYPE_CHECKING:
@@ -69,6 +70,10 @@ class AsyncJob:
     async def explain(self, index: int | None = None) -> Explanation:
         """The reason why the job, or its task `index`, waits or has failed, or where it runs."""
         return await asyncio.to_thread(self.sync.explain, index)
+
+    async def stragglers(self) -> list[Straggler]:
+        """The running tasks that have taken much longer than their finished siblings: at most 10, the longest first."""
+        return await asyncio.to_thread(self.sync.stragglers)
 
     async def reported(self, index: int | None = None) -> Progress | None:
         """The progress that the job's running tasks, or its task `index`, have reported; `None` if none."""

@@ -25,6 +25,7 @@ from ._retry.change import change as retry_change
 from ._retry.dependents import Retries, Scope
 from ._retry.send import UNFINISHED
 from ._spec import Time
+from ._stragglers import Straggler, stragglers_in
 from ._text import one_line
 from ._views import Event, Explanation, JobInfo, OutputObject, Progress, Task, TaskCounts, Tasks
 from ._wire import (
@@ -131,6 +132,11 @@ class Job:
         if index is not None:
             request.index = index
         return Explanation.of(self._client._grid.call(EXPLAIN_JOB, request))
+
+    def stragglers(self) -> list[Straggler]:
+        """The running tasks that have taken much longer than their finished siblings: at most 10, the longest first."""
+        request = jobs.ListProgressRequest(job_ids=[self.id], stragglers=True)
+        return stragglers_in(self._client._grid.call(LIST_PROGRESS, request))
 
     def reported(self, index: int | None = None) -> Progress | None:
         """The progress that the job's running tasks, or its task `index`, have reported; `None` if none."""

@@ -67,13 +67,15 @@ class Needs(TypedDict, total=False):
     scratch: str
     #: Time limit of one attempt, e.g. `1h30m`.
     time: Time
+    #: Stop an attempt that writes no output and reports no progress for this long, e.g. `30m`. A call's return counts as output.
+    stall: Time
     #: The longest that a task may wait for its first start.
     queue_time: Time
     #: The time limit of the whole job.
     total_time: Time
     #: Further attempts after a failed one; 0 by default.
     retries: int
-    #: Causes that are tried again: `exit_code`, `exit_code=75` or 75, `signal`, `out_of_memory`, `time_limit`.
+    #: Causes that are tried again: `exit_code`, `exit_code=75` or 75, `signal`, `out_of_memory`, `time_limit`, `stalled`.
     retry_on: Iterable[str | int]
     #: Wait before the next attempt, doubling: `1s..5m`.
     backoff: str
@@ -281,6 +283,8 @@ def needs(options: Needs, queue: str, variables: Mapping[str, str]) -> jobs.JobS
         if value is not None:
             target = {"grace": spec.grace, "queue_time": spec.queue_time_limit, "total_time": spec.total_time_limit}
             target.get(field, spec.time_limit).CopyFrom(grammar.duration(field, value))
+    if (stall := options.get("stall")) is not None:
+        spec.stall.CopyFrom(grammar.duration("stall", stall))
     if (max_cost := options.get("max_cost")) is not None:
         spec.max_cost_nanos = grammar.cost_nanos("max_cost", max_cost)
     if "at" in options:
@@ -335,7 +339,9 @@ def _retries(spec: jobs.JobSpec, options: Needs) -> None:
             raise refuse("mem_growth", "memory growth needs `mem`", hint)
         if most and most < spec.resources.memory_mib:
             raise refuse("mem_growth", "its maximum is less than `mem`", "the maximum is the most memory that a retry may get")
-        rules = rules or grammar.retry_rules("retry_on", ("exit_code", "signal", "out_of_memory", "time_limit"))
+        # Older grids refuse `stalled`, so only a job that can stall names it.
+        stalled = ["stalled"] if spec.HasField("stall") else []
+        rules = rules or grammar.retry_rules("retry_on", ("exit_code", "signal", "out_of_memory", "time_limit", *stalled))
         if all(rule.cause != jobs.CAUSE_OUT_OF_MEMORY for rule in rules):
             rules.append(jobs.RetryRule(cause=jobs.CAUSE_OUT_OF_MEMORY))
         for rule in rules:

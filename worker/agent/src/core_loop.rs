@@ -20,6 +20,7 @@ mod prefetches;
 mod preparation;
 mod reclaim;
 mod spawn;
+mod stalls;
 mod startup;
 mod streaming;
 mod superseded;
@@ -272,6 +273,7 @@ impl Agent {
         self.sweep_homes();
         self.expire_unstored_logs();
         self.stop_abandoned_builds();
+        self.sample_output();
 
         self.replace_old_keeper();
         self.replace_outdated_session();

@@ -5,7 +5,7 @@
 //! pass the keeper. Each further byte from the agent is the number of a signal for the guest. The keeper kills the guest when
 //! the connection or the task ends.
 //!
-//! The same socket serves two requests without a guest: [`connect`] and [`measure`].
+//! The same socket serves requests without a guest: [`connect`], [`measure`] and [`describe_stall`].
 
 mod host;
 mod port;
@@ -32,7 +32,7 @@ pub use terminal::resize;
 
 use crate::{
     connection::{frames, socket},
-    protocol::{Exec, Exited, Key, Readings},
+    protocol::{DescribeStall, Exec, Exited, Key, Readings},
 };
 
 /// The timeout for loading a program.
@@ -100,6 +100,19 @@ pub fn measure(directory: &Path) -> io::Result<Readings> {
     )?
     .read_to_end(&mut answer)?;
     Readings::decode(answer.as_slice()).map_err(io::Error::other)
+}
+
+/// Has the keeper write to a task's log what its processes are doing, and waits for that.
+pub fn describe_stall(directory: &Path, key: Key, reason: String) -> io::Result<()> {
+    let order = Exec {
+        describe_stall: Some(DescribeStall {
+            key: Some(key),
+            reason,
+        }),
+        ..Exec::default()
+    };
+    request(directory, &order)?.read_to_end(&mut Vec::new())?;
+    Ok(())
 }
 
 fn request(directory: &Path, order: &Exec) -> io::Result<UnixStream> {

@@ -274,6 +274,11 @@ impl ProcessTable {
             }) => {
                 self.core.limit_grace(key.into(), max_grace_ms, now);
             }
+            FromAgent::StopStalled(stop) => {
+                if let Some(key) = stop.key {
+                    self.core.end(key.into(), End::Stalled, Signal::Ask, now);
+                }
+            }
             FromAgent::Forget(forget) => self.core.forget(forget.keys.into_iter().map(Key::from)),
             FromAgent::SetTimeLimit(SetTimeLimit {
                 key: Some(key),
@@ -445,6 +450,11 @@ impl ProcessTable {
 
         running.verdict.get_or_insert(reason);
         self.decide(|core| core.end(key, End::Signal, Signal::Kill, now));
+    }
+
+    /// Opens the pipe of a task's standard error for writing, if `pid` is still its process.
+    pub fn stderr_of(&mut self, pid: i32, key: Key) -> Option<std::fs::File> {
+        self.process_of_task(pid, key)?.written.stderr().ok()
     }
 
     /// The process with this id, unless it was reaped or runs another task by now.

@@ -61,6 +61,7 @@ pub async fn gather(grid: &client::Grid, job: &Job) -> Result<JobDetails, Failur
         failures,
         advice,
         live,
+        stragglers: task_reports::stragglers_of(grid, job).await,
         out_of_date: results::out_of_date(job, grid).await.map(Into::into),
     })
 }

@@ -32,6 +32,8 @@ pub struct JobDetails {
     pub advice: Vec<Advice>,
     /// The current usage of running tasks.
     pub live: Vec<TaskUsage>,
+    /// The tasks that have run much longer than their finished siblings.
+    pub stragglers: Option<usage::stragglers::Stragglers>,
     /// The results whose inputs have changed since their tasks ran.
     pub out_of_date: Option<OutOfDate>,
 }
@@ -58,6 +60,10 @@ impl JobDetails {
         }
         facts.extend(usage::live(&self.live).map(|words| ("using", words)));
         facts.extend(self.usage.facts(job));
+        if let Some(stragglers) = &self.stragglers {
+            let sentences = stragglers.sentences(job.id).into_iter();
+            facts.extend(sentences.map(|sentence| ("straggler", sentence)));
+        }
         facts.extend(self.out_of_date.iter().map(|one| ("warning", one.words())));
         let mut lines = vec![title(job, columns)];
         for (name, value) in facts {

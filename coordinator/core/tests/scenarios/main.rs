@@ -38,6 +38,7 @@ mod revisions;
 mod rising_rules;
 mod sample;
 mod schedules;
+mod stalls;
 mod streams;
 mod task_calls;
 mod terminals;

@@ -85,6 +85,7 @@ mod sharing;
 mod shipping;
 mod slurm;
 mod staging;
+mod stalls;
 #[path = "../store_suite/mod.rs"]
 mod store_suite;
 mod stored;

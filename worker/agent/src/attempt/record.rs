@@ -203,6 +203,9 @@ pub struct AttemptMemo {
     /// The checkpoint settings from the job's spec.
     #[prost(message, optional, tag = "240")]
     pub checkpoint: Option<v1::Checkpoint>,
+    /// The job's stall limit; 0: none.
+    #[prost(uint64, tag = "720")]
+    pub stall_ms: u64,
     /// The exit code that asks for a requeue, from the job's spec.
     #[prost(uint32, tag = "241")]
     pub requeue_exit: u32,
@@ -252,6 +255,7 @@ impl AttemptMemo {
             account: task_user.and_then(TaskUser::account),
             owner,
             checkpoint: spec.checkpoint.clone(),
+            stall_ms: proto::stall::limit_ms(spec),
             requeue_exit: spec.requeue_exit,
             answers: spec.answers,
             streams_alone: plan.streams_alone(),

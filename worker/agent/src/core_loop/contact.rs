@@ -315,6 +315,7 @@ impl Agent {
                 requeue_exit: memo.requeue_exit,
             }),
             is_node,
+            stall_ms: memo.stall_ms,
             lost_command: is_node && node::is_entered(&directory),
             start_time_ms: process.start_time_ms,
             after: keeper::core_key(process.after),

@@ -29,7 +29,7 @@ impl Agent {
             ..
         } = &self.session_record;
         let record = self.records.get(&key).filter(|record| {
-            let is_requeued = !matches!(cause, Cause::StageOut | Cause::Cancelled)
+            let is_requeued = !matches!(cause, Cause::StageOut | Cause::Cancelled | Cause::Stalled)
                 && exit_code != 0
                 && exit_code.cast_unsigned() == record.memo.requeue_exit;
             !is_requeued && !record.memo.owner.is_empty() && !grid_prefix.is_empty()

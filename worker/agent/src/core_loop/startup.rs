@@ -84,7 +84,11 @@ pub(super) fn open(
     let images = Images::open(&mut config, sandbox.as_ref(), any_user)
         .context("can't open the image store")?;
     let programs = Programs::open(&mut config);
-    for label in [proto::results::LABEL, proto::inputs::LABEL] {
+    for label in [
+        proto::results::LABEL,
+        proto::inputs::LABEL,
+        proto::stall::LABEL,
+    ] {
         config.labels.insert(label.to_owned(), "on".to_owned());
     }
 
@@ -227,6 +231,7 @@ impl Agent {
         self.staging.spawn(self.stage.clone().sync_cache());
         self.staging.spawn(usage::report(
             self.config.state_dir.clone(),
+            self.config.state_dir.join(TASKS),
             self.events.clone(),
         ));
         self.find_keeper();

@@ -37,7 +37,7 @@ use crate::{
         guests::{Visit, tell},
         terminals::Pty,
     },
-    watch::memory,
+    watch::{memory, stall},
 };
 
 /// The pause after a failed accept, e.g. for want of descriptors.
@@ -70,6 +70,9 @@ fn serve(shared: &Shared, control: &Arc<UnixStream>) {
     let Some(order) = read_order(control) else {
         return;
     };
+    if let Some(request) = &order.describe_stall {
+        return stall::describe(shared, request);
+    }
     if order.measure {
         // The agent may be gone.
         let _ = (&**control).write_all(&memory::readings(shared).encode_to_vec());

@@ -199,7 +199,7 @@ fn read_protected(path: &str) -> Option<String> {
     let direct = fs::read_to_string(path).ok().filter(is_known);
 
     // Root in a container lacks `CAP_SYS_PTRACE`.
-    direct.or_else(|| memory::read_as_owner(path).filter(is_known))
+    direct.or_else(|| memory::sizes::read_as_owner(path).filter(is_known))
 }
 
 /// A task's text as part of one line, without control characters.
