@@ -167,6 +167,7 @@ struct Agent {
     keeper_knows_mounts: bool,
     keeper_knows_accounts: bool,
     old_keeper: contact::OldKeeper,
+    keeper_knows_terminals: bool,
     outdated_session: Option<u64>,
     /// Fork servers that this keeper knows.
     servers_told: HashSet<Bytes>,

@@ -8,6 +8,7 @@ mod ends;
 mod feeding;
 pub(crate) mod guests;
 mod handover;
+pub(crate) mod terminals;
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -148,6 +149,7 @@ pub(crate) struct ProcessTable {
     pub core: keeper::Table<Spawn>,
     pids: HashMap<i32, MainProcess>,
     guests: HashMap<i32, guests::ExecProcess>,
+    terminals: HashMap<Key, terminals::TaskTerminal>,
     /// The tags of tasks whose main processes live.
     tags: HashSet<TaskTag>,
     /// The fork servers and their spares.
@@ -181,6 +183,7 @@ impl ProcessTable {
             core: keeper::Table::new(MAX_KEPT),
             pids: HashMap::new(),
             guests: HashMap::new(),
+            terminals: HashMap::new(),
             tags: HashSet::new(),
             servers: Servers::default(),
             spawns_under_way: BTreeSet::new(),
@@ -220,6 +223,7 @@ impl ProcessTable {
             handover_version: HANDOVER_VERSION,
             follows: true,
             chains: true,
+            terminals: true,
             isolation: true,
             images: true,
             sandboxes: true,
@@ -511,7 +515,10 @@ impl ProcessTable {
                         start_time_ms,
                     }));
                 }
-                Effect::Exited(key, exit) => self.send(ToAgent::Exited(exited(key, exit))),
+                Effect::Exited(key, exit) => {
+                    self.end_on_terminal(key, &exit);
+                    self.send(ToAgent::Exited(exited(key, exit)));
+                }
                 Effect::Expired => self.send(ToAgent::Expired(Expired {})),
             }
         }
@@ -529,6 +536,7 @@ impl ProcessTable {
                 };
                 let number = running.map_or(libc::SIGTERM, |task| task.confinement.stop_signal());
                 process_tree::tell(pid, tag, orphans_in_sandbox, number);
+                self.hang_up_if_ignored(pid, number);
             }
             // Once the process has ended, the reaper kills its descendants.
             Signal::Kill => {

@@ -14,6 +14,7 @@ mod sandboxes;
 mod streams;
 mod systemd;
 mod task_users;
+mod terminals;
 mod upgrades;
 
 use std::{

@@ -10,6 +10,7 @@ mod mounts;
 mod path;
 mod project;
 mod results;
+mod terminal;
 mod texts;
 
 use bytes::Bytes;
@@ -66,6 +67,7 @@ pub(crate) fn admit_any_size(
 
     spec.current_staging = uses_current_staging(state, &spec);
     let needs_syntax_marker = is_ambiguous_under_old_rules(state, &spec);
+    let has_terminal = spec.terminal.is_some();
     let pins = archives::pins(owner, &spec);
     results::fill_prefixes(context.settings(), owner, &mut spec)?;
     let needs_current_worker = needs_current_worker(state, &spec);
@@ -89,6 +91,10 @@ pub(crate) fn admit_any_size(
     }
     if needs_syntax_marker {
         mark_current_syntax(&mut job);
+    }
+    if has_terminal {
+        // Workers got terminals in the same release as stall limits.
+        require_label(&mut job, proto::stall::LABEL);
     }
     Ok(job)
 }
@@ -193,6 +199,7 @@ pub(crate) fn read(
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
     record_origin(&mut spec, origin);
+    terminal::admit(&mut spec)?;
     check_standard_input(&spec)?;
     check_command(&spec)?;
     check_size_before_parsing(&spec)?;

@@ -84,6 +84,7 @@ mod scripts;
 mod sharing;
 mod shipping;
 mod slurm;
+mod srun_signals;
 mod staging;
 mod stalls;
 #[path = "../store_suite/mod.rs"]

@@ -288,6 +288,7 @@ impl Agent {
         self.keeper_knows_images = welcome.images && welcome.volumes;
         self.keeper_knows_mounts = welcome.mounts;
         self.keeper_knows_accounts = welcome.accounts;
+        self.keeper_knows_terminals = welcome.terminals;
 
         if !keeper::is_outdated(welcome) {
             self.old_keeper = OldKeeper::None;

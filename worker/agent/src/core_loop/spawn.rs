@@ -10,6 +10,7 @@ use super::{Agent, Event};
 use crate::{
     attempt::{
         cleanup::{IMAGE, STDERR, STDOUT},
+        exec,
         fork_server::ForkServer,
         launch::Launch,
         record::Record,
@@ -71,6 +72,12 @@ impl Agent {
         let mut order = basic_order(task, record, launch, isolation, time_limit_ms);
         order.session = session;
         order.after = after.map(keeper::key);
+
+        if order.terminal.is_some() && !self.keeper_knows_terminals {
+            let detail =
+                "the worker's keeper is too old for terminals; drain the worker and restart both";
+            return self.fail_start(key, detail.to_owned());
+        }
 
         if self.sandbox.is_some() {
             let scratch_gib = task.resources.scratch_gib;
@@ -210,6 +217,7 @@ fn basic_order(
         memo: record.memo.encode_to_vec().into(),
         isolation,
         takes_input: spec.is_some_and(|spec| spec.takes_input),
+        terminal: spec.and_then(|spec| spec.terminal).map(exec::window),
         own_exit_code: spec.is_some_and(|spec| spec.own_exit_code),
         ..Spawn::default()
     }

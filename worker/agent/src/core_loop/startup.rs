@@ -154,6 +154,7 @@ pub(super) fn open(
         keeper_knows_mounts: false,
         keeper_knows_accounts: false,
         old_keeper: OldKeeper::None,
+        keeper_knows_terminals: false,
         outdated_session: mount_labels::outdated_session(&config),
         servers_told: HashSet::new(),
         spools: Spools::new(tasks.clone()),
