@@ -7,6 +7,7 @@ pub mod follow;
 pub mod input;
 pub mod live_list;
 pub mod results;
+pub mod slurm_fallback;
 pub mod status;
 pub mod tail;
 pub mod targets;

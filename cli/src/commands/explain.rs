@@ -6,8 +6,12 @@ use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    tracking::{advice, details, task_reports},
-    view::{explanation::Explanation, output::Format, rows},
+    tracking::{advice, details, slurm_fallback, task_reports},
+    view::{
+        explanation::Explanation,
+        output::{self, Format},
+        rows,
+    },
 };
 use proto::v1::{self, ExplainJobRequest, IndexRange, ListTasksRequest};
 use submission::missing_file;
@@ -65,6 +69,12 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             context
                 .output
                 .one(&explanation, &explanation.id(), || explanation.screen())?;
+        }
+        if matches!(context.output.format(), Format::Table | Format::Wide)
+            && let Ok(job) = context::job(&grid, job_id).await
+            && let Some(warning) = slurm_fallback::warning(&job, selector.single(), &grid).await
+        {
+            output::line(&format!("warning: {warning}"))?;
         }
         if let Some(mut job) = job {
             missing_file::hint(&job, &grid, context).await;

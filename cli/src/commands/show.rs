@@ -4,7 +4,7 @@ use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    tracking::{details, results, task_reports},
+    tracking::{details, results, slurm_fallback, task_reports},
     view::{
         self, Row,
         job::Job,
@@ -197,6 +197,9 @@ async fn screens(
                 context.output.one(&Job::from(&**job), "", || {
                     review.screen(job, context.output.width())
                 })?;
+                if let Some(warning) = slurm_fallback::warning(job, None, grid).await {
+                    output::line(&format!("  warning   {warning}"))?;
+                }
                 if !tasks.is_empty() {
                     output::line("")?;
                     table(tasks, args.attempts, context)?;
@@ -219,6 +222,12 @@ async fn screens(
                     }
                     if let Some(found) = results::out_of_date_task(only, grid).await {
                         output::line(&format!("  warning   {}", OutOfDate::from(found).words()))?;
+                    }
+                    if let Ok(job) = context::job(grid, only.job_id).await
+                        && let Some(warning) =
+                            slurm_fallback::warning(&job, Some(only.index), grid).await
+                    {
+                        output::line(&format!("  warning   {warning}"))?;
                     }
                     if only.state() == v1::TaskState::Running {
                         let usage = task_reports::usage(grid, only.job_id, Some(only.index)).await;

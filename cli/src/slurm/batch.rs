@@ -10,7 +10,12 @@ pub use self::{
 
 use bytes::Bytes;
 use cli_base::{
-    connection::context::Context, failure::Failure, grammar::array, terminal::tell, view::output,
+    connection::context::{self, Context},
+    failure::Failure,
+    grammar::array,
+    terminal::tell,
+    tracking::slurm_fallback,
+    view::output,
 };
 use proto::{
     template,
@@ -105,6 +110,11 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         ended = wait::for_job(&grid, job.id, |_| {}) => ended?,
         () = wait::interrupt() => return Err(wait::interrupted(&[job.id])),
     };
+    if let Ok(job) = context::job(&grid, job.id).await
+        && let Some(warning) = slurm_fallback::warning(&job, None, &grid).await
+    {
+        tell!("sbatch: warning: {warning}");
+    }
     Ok(exit_code(&ended))
 }
 

@@ -1,5 +1,7 @@
 //! The wrapper script that a worker runs to give a batch script the environment that it has in Slurm.
 
+use cli_base::tracking::slurm_fallback::{NO_DIRECTORY, NO_OUTPUT_FILE};
+
 use super::pattern::{self, Piece};
 
 /// Names, in the task's directory, of the files that travel with a job.
@@ -45,6 +47,14 @@ pub const REQUEUE_CODE: u32 = 219;
 /// hit the wrapper too, and lose the request.
 const REQUEUE_GRACE_SECONDS: u32 = 20;
 
+/// A function that tells whether a file can be written. Under its owner's account the job fails if it can't, as in Slurm.
+const WRITES: &str = r#"slurm_writes() {
+  { true >>"$1"; } 2>/dev/null && return
+  [ -n "$MILLGRID_ACCOUNT" ] || return 1
+  echo "slurm: $MILLGRID_ACCOUNT can't write $1; check its directory, and that the worker's sandbox_writable has it" >&2
+  exit 1
+}"#;
+
 impl ScriptSetup {
     /// The worker's script. It is never expanded, so that everything in it stands as `sh` reads it.
     pub fn script(&self) -> String {
@@ -62,9 +72,9 @@ impl ScriptSetup {
             "slurm_host=$SLURMD_NODENAME; [ -n \"$MILLGRID_NODES\" ] || slurm_host=${slurm_host%%.*}".to_owned(),
             "export SLURMD_NODENAME SLURM_JOB_NODELIST SLURM_NODELIST SLURM_TASK_PID".to_owned(),
             "[ \"${MILLGRID_ATTEMPT:-1}\" = 1 ] || export SLURM_RESTART_COUNT=$((MILLGRID_ATTEMPT - 1))".to_owned(),
-            "slurm_writes() { { true >>\"$1\"; } 2>/dev/null; }".to_owned(),
+            WRITES.to_owned(),
             format!("if ! cd {directory} 2>/dev/null; then"),
-            format!("  echo slurm: {directory} \"is not on this worker: the script starts in $PWD\" >&2"),
+            format!("  echo slurm: {directory} \"{NO_DIRECTORY} $PWD\" >&2"),
             "fi".to_owned(),
         ];
         if !self.input.is_empty() {
@@ -87,10 +97,9 @@ impl ScriptSetup {
                 "  [ -z \"$slurm_error\" ] || exec 2{write}\"$slurm_error\" 2>>\"$slurm_error\""
             ));
             lines.push("else".to_owned());
-            lines.push(
-                "  echo \"slurm: $slurm_output can't be written on this worker: the output is in the grid's log\" >&2"
-                    .to_owned(),
-            );
+            lines.push(format!(
+                "  echo \"slurm: $slurm_output {NO_OUTPUT_FILE}\" >&2"
+            ));
             lines.push("fi".to_owned());
         } else if !self.error.is_empty() {
             lines.push(format!(

@@ -69,7 +69,7 @@ impl Agent {
             .filter(|record| record.memo.is_later_node(key))
             && let Some(checkpoint) = &record.memo.checkpoint
             && let Err(error) =
-                node::warn_of_checkpoint(&record.directory, &checkpoint.path, record.memo.user)
+                node::warn_of_checkpoint(&record.directory, &checkpoint.path, &record.memo.ids())
         {
             tracing::warn!(attempt = %key, "can't examine its checkpoint directory: {error}");
         }
