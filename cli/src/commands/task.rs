@@ -17,7 +17,7 @@ use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    terminal::{self, Sink, signals::Signals},
+    terminal::{self, Sink, screen::LogWriter, signals::Signals},
 };
 use proto::{
     limits::EXEC_PIECE_BYTES,
@@ -227,7 +227,7 @@ impl RemoteCommand {
 
     async fn copy_output(&self) -> Result<ExecExit, Failure> {
         let mut number = 0;
-        let mut rests = [Vec::new(), Vec::new()];
+        let mut writers = [Sink::Stdout, Sink::Stderr].map(LogWriter::new);
         let has_terminal = self.has_terminal;
         loop {
             number += 1;
@@ -244,11 +244,11 @@ impl RemoteCommand {
                         .write_all(&stdout)
                         .and_then(|()| io::stdout().flush())?;
                 } else {
-                    Sink::Stdout.write(&stdout, &mut rests[0])?;
+                    writers[0].write(&stdout)?;
                 }
-                Sink::Stderr.write(&stderr, &mut rests[1]).map(|()| rests)
+                writers[1].write(&stderr).map(|()| writers)
             });
-            rests = written
+            writers = written
                 .await
                 .map_err(io::Error::from)
                 .flatten()

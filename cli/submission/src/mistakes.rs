@@ -11,7 +11,7 @@ pub use self::shell::PastedValues;
 use super::{
     build::PreparedJob,
     overrides::{self, FixedBy},
-    placeholders,
+    placeholders, retrying,
     script::Script,
 };
 
@@ -37,6 +37,7 @@ const BRACE_USERS: [&str; 7] = [
 pub fn warnings(job: &PreparedJob, columns: &[String]) -> Vec<String> {
     let mut warnings = Vec::new();
     warnings.extend(parallel_string(&job.spec, columns));
+    warnings.extend(retrying::growth_warning(&job.spec));
     warnings.extend(unused_names(job, columns));
     warnings.extend(index_with_reuse_by_row(job, columns));
     warnings

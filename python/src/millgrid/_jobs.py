@@ -21,6 +21,7 @@ from ._fetch.listing import JobFiles, Selection, written_files
 from ._notebook import in_notebook, job_html, live
 from ._notice import logger
 from ._plot import Plot
+from ._redraws import last_lines
 from ._retry.change import change as retry_change
 from ._retry.dependents import Retries, Scope
 from ._retry.send import UNFINISHED
@@ -268,7 +269,7 @@ class Job:
         try:
             for stream in ("stderr", "stdout"):
                 if lines := list(self.logs(index=index, stream=stream, tail_bytes=4096)):
-                    return "".join(lines[-TAIL_LINES:])
+                    return last_lines(lines, TAIL_LINES)
         except Exception:  # The failure itself is what counts.
             pass
         return ""

@@ -342,6 +342,9 @@ def _retries(spec: jobs.JobSpec, options: Needs) -> None:
         # Older grids refuse `stalled`, so only a job that can stall names it.
         stalled = ["stalled"] if spec.HasField("stall") else []
         rules = rules or grammar.retry_rules("retry_on", ("exit_code", "signal", "out_of_memory", "time_limit", *stalled))
+        if not spec.retry.retries:
+            message = "`mem_growth` has no effect without `retries`, because only a retry gets more memory"
+            warnings.warn(f"{message}; add `retries=3`, for example", stacklevel=5)
         if all(rule.cause != jobs.CAUSE_OUT_OF_MEMORY for rule in rules):
             rules.append(jobs.RetryRule(cause=jobs.CAUSE_OUT_OF_MEMORY))
         for rule in rules:

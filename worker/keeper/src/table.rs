@@ -34,7 +34,11 @@ use crate::{
     },
     start::{error::StartError, spawn::Spawned},
     stdio::{input::Input, streams::Written},
-    system::{process, process_tree, task_tag::TaskTag, usage::Usage},
+    system::{
+        process, process_tree,
+        task_tag::TaskTag,
+        usage::{MemoryPeak, Usage},
+    },
     upgrade::{HANDOVER_VERSION, own_program},
 };
 
@@ -92,6 +96,8 @@ pub(crate) struct RunningProcess {
     pub visits: Option<Arc<Mutex<Usage>>>,
     /// The usage of the orphans that the keeper has reaped, and all that was counted before an upgrade.
     pub reaped: Usage,
+    /// The most memory that the task was seen to use.
+    pub memory: MemoryPeak,
 }
 
 impl RunningProcess {
@@ -439,7 +445,7 @@ impl ProcessTable {
             return;
         };
 
-        running.reaped.max_memory_kib = running.reaped.max_memory_kib.max(used_kib);
+        running.memory.include(used_kib);
         self.decide(|core| core.end(key, End::OutOfMemory, Signal::Kill, now));
     }
 

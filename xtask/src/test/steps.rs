@@ -108,7 +108,7 @@ pub const STEPS: &[TestStep] = &[
         ]),
     tests("python", Lane::SecondForeground, python::run)
         .with_programs(GRID)
-        .needs(&[("git", "git")]),
+        .needs(&[("git", "git"), ("tmux", "tmux"), ("curl", "curl")]),
     tests("batch", Lane::SecondForeground, batch::run).with_programs(GRID),
     tests(
         "infrastructure",

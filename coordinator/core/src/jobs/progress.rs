@@ -22,6 +22,9 @@ use crate::{
     workers::sessions::Sessions,
 };
 
+/// The unit in which shares of a task are summed.
+const PARTS_PER_TASK: u128 = 1_000_000;
+
 /// The reports, by job. Memory is bounded: an attempt has one report of limited size, and a job has one message.
 #[derive(Debug, Default)]
 pub(crate) struct Progress(BTreeMap<u64, Reports>);
@@ -32,6 +35,7 @@ struct Reports {
     /// Sums over `by_index`, so that a read costs the same for any number of tasks.
     done: u128,
     total: u128,
+    done_parts: u128,
     /// Index of the task that gave a message last.
     speaker: u64,
     /// The message of `speaker`; empty if there is none.
@@ -45,11 +49,32 @@ struct Report {
     message: String,
 }
 
+impl Report {
+    /// The share of its task that is done, of [`PARTS_PER_TASK`].
+    fn done_parts(&self) -> u128 {
+        (u128::from(self.done) * PARTS_PER_TASK).div_ceil(self.total.max(1).into())
+    }
+}
+
 impl Reports {
+    /// How much of an array is done. The nodes of a multi-node job do one piece of work together, so they are no array.
+    fn job_percent(&self, job: &v1::Job) -> Option<u32> {
+        if job.task_count <= 1 || job.nodes > 0 {
+            return None;
+        }
+
+        let counts = job.tasks?;
+        let ended = counts.succeeded + counts.failed + counts.cancelled + counts.skipped;
+        let done_parts = u128::from(ended) * PARTS_PER_TASK + self.done_parts;
+        let all_parts = u128::from(job.task_count) * PARTS_PER_TASK;
+        u32::try_from((done_parts * 100 / all_parts).min(100)).ok()
+    }
+
     fn take(&mut self, index: u64) -> Report {
         let report = self.by_index.remove(&index).unwrap_or_default();
         self.done -= u128::from(report.done);
         self.total -= u128::from(report.total);
+        self.done_parts -= report.done_parts();
         report
     }
 }
@@ -93,6 +118,7 @@ impl Progress {
         }
         reports.done += u128::from(report.done);
         reports.total += u128::from(report.total);
+        reports.done_parts += report.done_parts();
         reports.by_index.insert(task.index, report);
         Ok(Response::ReportProgress(ReportProgressResponse {}))
     }
@@ -129,6 +155,11 @@ impl Progress {
                     .map_or((0, 0), |report| (report.done, report.total)),
                 None => (fitted(reports.done), fitted(reports.total)),
             };
+            let job_percent = if request.index.is_none() && total > 0 {
+                state.job(*job_id).and_then(|job| reports.job_percent(&job))
+            } else {
+                None
+            };
             let message_index = request.index.unwrap_or(reports.speaker);
             let said = match request.index {
                 Some(index) => reports.by_index.get(&index).map(|report| &report.message),
@@ -158,6 +189,7 @@ impl Progress {
                 job_id: *job_id,
                 done,
                 total,
+                job_percent,
                 message,
                 message_index,
                 staging,

@@ -26,7 +26,11 @@ use crate::{
         spawn::{ChildFiles, Spawned, Stack},
     },
     stdio::{input::Input, streams::Written},
-    system::{clock::now, process, usage::Usage},
+    system::{
+        clock::now,
+        process,
+        usage::{MemoryPeak, Usage},
+    },
     table::{ProcessTable, RunningProcess, SpawnRequest, SpawnResult},
 };
 
@@ -214,6 +218,7 @@ fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<PreparedTask, StartError
         spawn,
         visits: None,
         reaped: Usage::default(),
+        memory: MemoryPeak::default(),
     };
     Ok(PreparedTask {
         prepared,

@@ -15,7 +15,11 @@ use crate::{
     keeper::shared::Shared,
     protocol::{Handover, SavedProcess, SavedTask, SetSession, Spawn},
     stdio::{input::Input, streams::PauseGuard},
-    system::{clock::now, task_tag::TaskTag, usage::Usage},
+    system::{
+        clock::now,
+        task_tag::TaskTag,
+        usage::{MemoryPeak, Usage},
+    },
     upgrade::{Inherited, InheritedDescriptors},
 };
 
@@ -115,6 +119,7 @@ impl ProcessTable {
             spawn: _,
             visits: _,
             reaped: _,
+            memory,
         } = &main.running;
         let Confinement { sandbox, slot } = confinement;
         handover.sandboxes.extend(
@@ -131,6 +136,9 @@ impl ProcessTable {
             pid,
             cpu_us,
             max_memory_kib,
+            sampled_memory_kib: memory.used_kib,
+            sampled_mapped_files_kib: memory.mapped_files_kib,
+            memory_samples: memory.samples,
             tag: tag.map(|tag| tag.0),
             verdict: verdict.clone(),
             was_out_of_memory: *was_out_of_memory,
@@ -260,6 +268,11 @@ impl ProcessTable {
             reaped: Usage {
                 cpu_us: task.cpu_us,
                 max_memory_kib: task.max_memory_kib,
+            },
+            memory: MemoryPeak {
+                used_kib: task.sampled_memory_kib,
+                mapped_files_kib: task.sampled_mapped_files_kib,
+                samples: task.memory_samples,
             },
         };
         self.tags.extend(tag);

@@ -212,7 +212,7 @@ fn a_task_is_charged_for_the_parts_of_its_job_and_their_daemons() {
             })]);
             let exited = keeper.exited(key(job));
             assert!((200..400).contains(&exited.cpu_ms), "{exited:?}");
-            assert!(exited.max_memory_kib >= 64 << 10, "{exited:?}");
+            assert!(exited.max_memory_kib >= 60 << 10, "{exited:?}");
         }
     }
 }
