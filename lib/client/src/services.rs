@@ -59,6 +59,7 @@ calls! { "Jobs and their tasks." jobs -> Jobs:
     read list_tasks(ListTasksRequest) -> ListTasksResponse, "A page of tasks.";
     read list_outputs(ListOutputsRequest) -> ListOutputsResponse, "A page of published objects.";
     read list_results(ListResultsRequest) -> ListResultsResponse, "A page of a job's files, with URLs to download them.";
+    read list_checkpoints(ListCheckpointsRequest) -> ListCheckpointsResponse, "A page of the tasks' last checkpoints, with URLs to download them.";
     read delete_results(DeleteResultsRequest) -> DeleteResultsResponse, "Deletes some of a job's files from the grid's place; idempotent.";
     read result_quota(GetResultQuotaRequest) -> ResultQuota, "The caller's quota in the grid's place for results.";
     write cancel(CancelJobRequest; of_cancel) -> CancelJobResponse, "Cancels a job or some of its tasks.";

@@ -10,6 +10,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 
 from ._generated import budgets_pb2 as budgets
+from ._generated import checkpoints_pb2 as checkpoints
 from ._generated import cluster_pb2 as cluster
 from ._generated import destinations_pb2 as destinations
 from ._generated import identity_pb2 as identity
@@ -20,8 +21,8 @@ from ._generated import schedules_pb2 as schedules
 from ._generated import status_pb2 as status
 from ._generated import workers_pb2 as workers
 
-__all__ = ["Duration", "Message", "budgets", "cluster", "destinations", "identity", "jobs", "queues", "request_id",
-           "results", "schedules", "status", "workers"]
+__all__ = ["Duration", "Message", "budgets", "checkpoints", "cluster", "destinations", "identity", "jobs", "queues",
+           "request_id", "results", "schedules", "status", "workers"]
 
 #: The version of the rules that has the grid's place for results, and revisions.
 RESULTS_RULES = 9
@@ -31,6 +32,8 @@ BUDGETS_RULES = 9
 REVISION_RULES = 10
 #: The version that has `rows:` inputs, and local files of single tasks.
 TASK_INPUTS_RULES = 10
+#: The version under which all coordinators list checkpoints.
+CHECKPOINT_RULES = 11
 #: The variable that marks a job of calls. `_calls/sizes.py` describes its value.
 CALLS_VARIABLE = "MILLGRID_CALLS"
 
@@ -65,6 +68,7 @@ LIST_JOBS = _job("ListJobs", jobs.ListJobsRequest, jobs.ListJobsResponse)
 LIST_TASKS = _job("ListTasks", jobs.ListTasksRequest, jobs.ListTasksResponse)
 LIST_OUTPUTS = _job("ListOutputs", jobs.ListOutputsRequest, jobs.ListOutputsResponse)
 LIST_RESULTS = _job("ListResults", results.ListResultsRequest, results.ListResultsResponse)
+LIST_CHECKPOINTS = _job("ListCheckpoints", checkpoints.ListCheckpointsRequest, checkpoints.ListCheckpointsResponse)
 DELETE_RESULTS = _job("DeleteResults", results.DeleteResultsRequest, results.DeleteResultsResponse)
 CANCEL_JOB = _job("CancelJob", jobs.CancelJobRequest, jobs.CancelJobResponse)
 RETRY_JOB = _job("RetryJob", jobs.RetryJobRequest, jobs.Job)

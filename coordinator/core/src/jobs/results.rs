@@ -101,12 +101,18 @@ fn place_of(settings: &Settings, state: &State, job: u64) -> Result<ResultPlace,
     let (owner, queue) = state
         .whose(job)
         .ok_or_else(|| refusal::job_not_found(job))?;
-    let outputs = state
+    let JobSpec {
+        outputs,
+        checkpoint,
+        ..
+    } = state
         .spec(job)
         .and_then(|spec| JobSpec::decode(spec).ok())
-        .unwrap_or_default()
-        .outputs;
+        .unwrap_or_default();
     let has_store = !grid_prefix.is_empty();
+    let has_checkpoints = has_store && checkpoint.is_some();
+    let task_ranges = state.ranges(job).filter(|_| has_checkpoints);
+
     // The owner may have lost a `data_write` prefix since the submit.
     let is_open = |url: &&str| {
         (has_store && url.starts_with(grid_prefix))
@@ -128,5 +134,11 @@ fn place_of(settings: &Settings, state: &State, job: u64) -> Result<ResultPlace,
             String::new()
         },
         grid_prefix: grid_prefix.clone(),
+        checkpoints: if has_checkpoints {
+            format!("checkpoints/{cluster_id}/{job}/")
+        } else {
+            String::new()
+        },
+        task_ranges: task_ranges.unwrap_or_default().to_vec(),
     })
 }

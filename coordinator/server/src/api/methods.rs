@@ -102,6 +102,9 @@ impl Service<http::Request<Body>> for Methods {
             "/millgrid.v1.JobService/ListResults" => {
                 own!(unary list_results(v1::ListResultsRequest) -> v1::ListResultsResponse)
             }
+            "/millgrid.v1.JobService/ListCheckpoints" => {
+                own!(unary list_checkpoints(v1::ListCheckpointsRequest) -> v1::ListCheckpointsResponse)
+            }
             "/millgrid.v1.JobService/DeleteResults" => {
                 own!(unary delete_results(v1::DeleteResultsRequest) -> v1::DeleteResultsResponse)
             }

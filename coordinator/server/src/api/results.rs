@@ -2,6 +2,7 @@
 //!
 //! *Invariant*: a URL is signed only for a key inside the job's own place. Manifests come from workers, and may name any key.
 
+mod checkpoints;
 mod pages;
 mod quota;
 

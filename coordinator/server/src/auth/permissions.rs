@@ -35,6 +35,7 @@ pub const METHODS: &[(&str, &[Role])] = &[
     ("/millgrid.v1.JobService/StreamJobs", CLIENTS),
     ("/millgrid.v1.JobService/UploadArchive", CLIENTS),
     ("/millgrid.v1.JobService/ListResults", CLIENTS),
+    ("/millgrid.v1.JobService/ListCheckpoints", CLIENTS),
     ("/millgrid.v1.JobService/DeleteResults", CLIENTS),
     ("/millgrid.v1.JobService/GetResultQuota", CLIENTS),
     ("/millgrid.v1.WorkerSessionService/Session", WORKERS),

@@ -132,6 +132,7 @@ impl JobService for Fake {
         list_tasks(ListTasksRequest) -> ListTasksResponse,
         list_outputs(ListOutputsRequest) -> ListOutputsResponse,
         list_results(ListResultsRequest) -> ListResultsResponse,
+        list_checkpoints(ListCheckpointsRequest) -> ListCheckpointsResponse,
         delete_results(DeleteResultsRequest) -> DeleteResultsResponse,
         get_result_quota(GetResultQuotaRequest) -> ResultQuota,
         cancel_job(CancelJobRequest) -> CancelJobResponse,
