@@ -1,9 +1,13 @@
 //! A task's row of a sweep, with every value as its submitter wrote it.
 
+mod revised;
+
 use std::fmt;
 
 use serde::de::{self, Deserializer, MapAccess};
 use serde_json::{Value, value::RawValue};
+
+pub use self::revised::as_run;
 
 /// The values of a row as text. A number keeps its digits, so `3.10` and an id of 24 digits stay what they are.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -2,10 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{cell, row::Row};
+use client::{
+    cell,
+    row::{self, Row},
+};
 use proto::{
     inputs::{CALLS_VARIABLE, ROWS_SCHEME},
-    v1::{Cause, GetJobRequest, ListTasksRequest, TaskState, job_service_client::JobServiceClient},
+    v1::{
+        Cause, GetJobRequest, Job, ListTasksRequest, TaskState,
+        job_service_client::JobServiceClient,
+    },
 };
 use worker_core::{AttemptError, Key};
 
@@ -37,7 +43,8 @@ pub async fn read(grid: &Coordinators, task: Key, job_id: u64) -> Result<Vec<u8>
         ))
     };
 
-    let must_have_rows = must_have_rows(grid, task, job_id, &source).await?;
+    let job = read_job(grid, task, job_id, &source).await?;
+    let must_have_rows = must_have_rows(&job);
     let mut request = ListTasksRequest {
         job_id,
         rows: true,
@@ -62,7 +69,7 @@ pub async fn read(grid: &Coordinators, task: Key, job_id: u64) -> Result<Vec<u8>
             tasks.push(ListedTask {
                 index: listed.index,
                 state: listed.state(),
-                row: listed.row,
+                row: row::as_run(&job, listed.revision, listed.index, &listed.row),
             });
         }
 
@@ -80,13 +87,12 @@ pub async fn read(grid: &Coordinators, task: Key, job_id: u64) -> Result<Vec<u8>
     written.ok().flatten().ok_or_else(too_large)
 }
 
-/// Whether each task of the job was submitted with a row.
-async fn must_have_rows(
+async fn read_job(
     grid: &Coordinators,
     task: Key,
     job_id: u64,
     source: &str,
-) -> Result<bool, AttemptError> {
+) -> Result<Box<Job>, AttemptError> {
     let response = grid.call(|channel| async move {
         let request = GetJobRequest {
             job_id,
@@ -100,12 +106,17 @@ async fn must_have_rows(
         .await
         .map_err(|status| status.failure(source))?;
 
-    let spec = job.spec.unwrap_or_default();
+    Ok(Box::new(job))
+}
+
+/// Whether each task of the job was submitted with a row.
+fn must_have_rows(job: &Job) -> bool {
+    let Some(spec) = &job.spec else { return false };
     let has_rows = spec
         .array
         .as_ref()
         .is_some_and(|array| array.rows.is_some());
-    Ok(has_rows && !spec.env.contains_key(CALLS_VARIABLE))
+    has_rows && !spec.env.contains_key(CALLS_VARIABLE)
 }
 
 /// The header and a record for each task; `None` beyond [`MAX_TABLE_BYTES`].
