@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use cli_base::failure::Failure;
+use cli_base::{failure::Failure, local::user};
 use client::row::Row;
 use proto::{
     inputs, template,
@@ -106,7 +106,7 @@ impl<'a> Finder<'a> {
                 return Err(Failure::usage("in", message)
                     .hint("copy them to S3 with `millgrid cp`, or split the job"));
             }
-            let local = self.folder.join(&name);
+            let local = user::resolve(self.folder, &name);
             self.check_exists(&local)?;
             self.found.push(TaskFile { name, local });
         }

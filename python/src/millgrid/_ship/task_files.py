@@ -78,7 +78,7 @@ class TaskFiles:
 
 
 def _existing(name: str, index: int) -> Path:
-    path = os.path.expanduser(name)
+    path = name if os.path.exists(name) else os.path.expanduser(name)
     if os.path.isfile(path) or os.path.isdir(path):
         return Path(path)
 
