@@ -39,6 +39,7 @@ pub mod table;
 pub mod task;
 pub mod times;
 pub mod usage;
+pub mod warning;
 pub mod worker;
 
 #[cfg(test)]

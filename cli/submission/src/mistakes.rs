@@ -4,7 +4,7 @@ mod shell;
 
 use std::path::{Path, PathBuf};
 
-use cli_base::local::files;
+use cli_base::{local::files, view::warning};
 use proto::{task_id, template, v1::JobSpec};
 
 pub use self::shell::PastedValues;
@@ -35,11 +35,21 @@ const BRACE_USERS: [&str; 7] = [
 
 /// The warnings for a job whose rows have these columns; there are none without rows.
 pub fn warnings(job: &PreparedJob, columns: &[String]) -> Vec<String> {
-    let mut warnings = Vec::new();
-    warnings.extend(parallel_string(&job.spec, columns));
-    warnings.extend(unused_names(job, columns));
-    warnings.extend(index_with_reuse_by_row(job, columns));
-    warnings
+    let found = [
+        (
+            warning::PARALLEL_STRING,
+            parallel_string(&job.spec, columns),
+        ),
+        (warning::UNUSED_NAME, unused_names(job, columns)),
+        (
+            warning::REUSE_BY_INDEX,
+            index_with_reuse_by_row(job, columns),
+        ),
+    ];
+    found
+        .into_iter()
+        .filter_map(|(kind, text)| Some(kind.tag(text?)))
+        .collect()
 }
 
 /// The warning for a job file that is given as a script or as the command.

@@ -2,7 +2,7 @@
 //!
 //! *Invariant*: a task's row has the values that the task runs with, or the submitter is warned.
 
-use cli_base::{failure::Failure, grammar::pairs::Variable};
+use cli_base::{failure::Failure, grammar::pairs::Variable, view::warning};
 use proto::{template, v1::JobSpec};
 
 use super::placeholders;
@@ -141,10 +141,10 @@ impl Overrides {
                 && let Some(new_value) = spec.env.get(name)
                 && let Some(column) = lost_column(former_value, new_value, spec, columns)
             {
-                notes.push(format!(
+                notes.push(warning::LOST_COLUMN.tag(format!(
                     "{}; to change the rows too, use a job file and `--set {column}=VALUE`",
                     differs_from_rows(name, column)
-                ));
+                )));
             }
         }
 

@@ -6,6 +6,7 @@ use std::{
     hash::{BuildHasher, RandomState},
 };
 
+use cli_base::view::warning;
 use proto::{
     task_id, template,
     v1::{JobSpec, Output},
@@ -54,7 +55,7 @@ impl Overwrites {
         indexes
             .take(2)
             .for_each(|index| overwrites.add(index, "null"));
-        overwrites.warning
+        overwrites.warning()
     }
 
     /// Adds a task and its row, which is JSON.
@@ -82,7 +83,8 @@ impl Overwrites {
 
     /// The warning, if two of the tasks share a key.
     pub fn warning(&mut self) -> Option<String> {
-        self.warning.take()
+        let text = self.warning.take()?;
+        Some(warning::SAME_KEY.tag(text))
     }
 }
 
@@ -103,9 +105,9 @@ pub fn doubled_name(Output { glob, prefix, .. }: &Output) -> Option<String> {
     } else {
         (name, format!("s3://{directory}/"))
     };
-    Some(format!(
+    Some(warning::DOUBLED_NAME.tag(format!(
         "warning: `{glob}` will be published as {prefix}{name}, because the destination is a prefix; you may mean {better}"
-    ))
+    )))
 }
 
 /// The templates of a required output's key, if it has no wildcard and doesn't name its task.

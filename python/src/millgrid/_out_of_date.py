@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from ._errors import MillgridError
 from ._grid import Grid
-from ._notice import logger
 from ._views import OutOfDate
+from ._warnings import Kind
 from ._wire import EXPLAIN_JOB, jobs
 
 
@@ -36,4 +36,4 @@ def sentence(grid: Grid, job: jobs.Job) -> str:
 def warn(grid: Grid, job: jobs.Job) -> None:
     """Logs that sentence."""
     if text := sentence(grid, job):
-        logger.warning("millgrid: job %d: %s", job.id, text)
+        Kind.OUT_OF_DATE.log(f"job {job.id}: {text}")

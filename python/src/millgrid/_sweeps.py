@@ -12,9 +12,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from decimal import Decimal, localcontext
 from typing import Any
 
-from . import _rows
+from . import _commands, _rows
 from ._grammar import MAX_ARRAY_TASKS, placeholders, refuse
-from ._wire import jobs
+from ._warnings import Kind
+from ._wire import CALLS_VARIABLE, jobs
 
 #: The placeholders that every task has a value for.
 BUILT_IN = ("index", "job", "attempt", "task.id")
@@ -113,7 +114,7 @@ def crossed(table: Iterable[Any], sweep: Collection[Mapping[str, Any]]) -> Itera
         replaced = {name: value for name, value in columns.items() if name in swept}
         if replaced and not first_replaced:
             message = f"the sweep over `{next(iter(replaced))}` replaces the column of that name"
-            warnings.warn(f"{message}; rows that differ only there run once", stacklevel=2)
+            warnings.warn(Kind.REPLACED_COLUMN.tag(f"{message}; rows that differ only there run once"), stacklevel=2)
 
         # Rows that were equal before are deliberate repetitions, and stay.
         if not replaced or first_replaced.setdefault(repr(own), repr(replaced)) == repr(replaced):
@@ -161,7 +162,7 @@ def distinct(found: Iterable[Any]) -> Iterator[Any]:
         if first != index:
             message = f'tasks {first} and {index} have the same row, so `reuse="row"` may give them one result'
             hint = "for repetitions, add a name such as `sweep={'repeat': range(3)}`"
-            warnings.warn(f"{message}; {hint}", stacklevel=2)
+            warnings.warn(Kind.EQUAL_ROWS.tag(f"{message}; {hint}"), stacklevel=2)
             break
     yield from remaining
 
@@ -179,7 +180,7 @@ def warn_of_index(spec: jobs.JobSpec) -> None:
         message = f'the job reads {_INDEX_VARIABLE}, but `reuse="row"` takes results from other indexes'
     else:
         return
-    warnings.warn(message, stacklevel=_CALLER)
+    warnings.warn(Kind.REUSE_BY_INDEX.tag(message), stacklevel=_CALLER)
 
 
 def warn_of_mistakes(spec: jobs.JobSpec, used: Collection[str]) -> None:
@@ -188,6 +189,9 @@ def warn_of_mistakes(spec: jobs.JobSpec, used: Collection[str]) -> None:
     Args:
         used: The placeholders in the job's texts.
     """
+    uses_values = not {"index", "task.id", *spec.array.rows.placeholders}.isdisjoint(used)
+    if CALLS_VARIABLE not in spec.env and (leftover := _commands.parallel_string(spec, uses_values=uses_values)):
+        warnings.warn(leftover, stacklevel=_CALLER)
     for name in BUILT_IN:
         if name in spec.array.rows.placeholders and name in used and f"row.{name}" not in used:
             message = f"`{{{name}}}` is a built-in placeholder; write `{{row.{name}}}` for your column `{name}`"
@@ -199,4 +203,4 @@ def warn_of_mistakes(spec: jobs.JobSpec, used: Collection[str]) -> None:
         varies = {*placeholders(output.prefix), *placeholders(file)} - {"job", "attempt"}
         if not varies and not output.to_grid and not output.optional and not re.search(r"[*?\[]", file):
             message = f"all tasks publish `{file}` to `{output.prefix}`, and may overwrite one another's"
-            warnings.warn(f"{message}; put `{{index}}` in the prefix", stacklevel=_CALLER)
+            warnings.warn(Kind.SAME_KEY.tag(f"{message}; put `{{index}}` in the prefix"), stacklevel=_CALLER)

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
-    view::{counted, output},
+    view::{counted, output, warning},
 };
 use proto::{
     ErrorReason,
@@ -124,9 +124,11 @@ impl<'a> Retries<'a> {
                 Err(failure) if is_nothing_to_retry(&failure) => {}
                 Err(failure) if has_reason(&failure, ErrorReason::Dependency) => {
                     let hint = failure.hint_text();
-                    let warning =
+                    let text =
                         format!("warning: dependent job {id} was not retried: {failure}; {hint}");
-                    self.sender.context.note(&warning);
+                    self.sender
+                        .context
+                        .note(&warning::DEPENDENT_NOT_RETRIED.tag(text));
                 }
                 Err(failure) if failure.is_refusal() => {
                     let is_json = output::is_json(self.sender.context.output.asked());
@@ -146,7 +148,8 @@ impl<'a> Retries<'a> {
         if !self.skipped.is_empty() {
             let jobs = counted(self.skipped.len() as u64, "dependent job");
             let ids = words(&self.skipped);
-            context.note(&format!("tasks of {jobs} stay skipped; to run them too:"));
+            let text = format!("tasks of {jobs} stay skipped; to run them too:");
+            context.note(&warning::DEPENDENT_NOT_RETRIED.tag(text));
             context.note(&format!("  millgrid retry {ids} --skipped"));
         }
 
@@ -154,9 +157,9 @@ impl<'a> Retries<'a> {
             let jobs = notes::named(&Vec::from_iter(self.out_of_date.iter().copied()));
             let retried = words(self.retried.keys());
             let ids = words(&self.out_of_date);
-            context.note(&format!(
+            context.note(&warning::OUT_OF_DATE.tag(format!(
                 "warning: the results of dependent {jobs} are now out of date; to update them:"
-            ));
+            )));
             context.note(&format!(
                 "  millgrid wait {retried} && millgrid retry {ids} --dependents=all"
             ));

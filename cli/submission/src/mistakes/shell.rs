@@ -1,6 +1,6 @@
 //! The warning for a row's value that is pasted into the text of `sh -c`, where the shell reads it as code.
 
-use cli_base::terminal;
+use cli_base::{terminal, view::warning};
 use client::row::Row;
 use proto::{template, v1::JobSpec};
 
@@ -94,7 +94,8 @@ impl<'a> PastedValues<'a> {
 
     /// The warning, if a value has needed one.
     pub fn warning(&mut self) -> Option<String> {
-        self.warning.take()
+        let text = self.warning.take()?;
+        Some(warning::PASTED_VALUE.tag(text))
     }
 }
 

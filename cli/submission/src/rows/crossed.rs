@@ -138,9 +138,9 @@ impl Crossing {
         let mut notes: Vec<String> = self.axes.iter().filter_map(Axis::warning).collect();
 
         for name in &self.replaced_columns {
-            notes.push(format!(
+            notes.push(view::warning::REPLACED_COLUMN.tag(format!(
                 "the sweep over `{name}` replaces the table's column of that name"
-            ));
+            )));
         }
         if self.collapsed.count > 0 {
             notes.push(format!(

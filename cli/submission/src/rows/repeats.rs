@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use cli_base::view::warning;
+
 /// The most different rows that are remembered. Later rows are compared with these alone.
 const MAX_COMPARED_ROWS: usize = 1 << 20;
 
@@ -62,7 +64,7 @@ impl EqualRows {
     }
 
     pub fn warning(self) -> Option<String> {
-        self.warning
+        self.warning.map(|text| warning::EQUAL_ROWS.tag(text))
     }
 }
 

@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from .._files import add_inputs
-from .._grammar import refuse
+from .._grammar import placeholders, refuse
 from .._notice import logger
 from .._ship.project import Project
 from .._spec import needs
+from .._sweeps import BUILT_IN
 from .._text import one_line
+from .._warnings import Kind
 from .._wire import CALLS_VARIABLE, jobs
 
 if TYPE_CHECKING:
@@ -34,9 +36,23 @@ def change(
     if not isinstance(ship, str | os.PathLike | None):
         raise refuse("ship", "a retry takes only a directory", "for other modules, submit a new job")
     changed = jobs.JobChange(image=image, env=dict(needs({}, "", env or {}).env))
+    _warn_of_lost_columns(changed, old)
     if ship is not None:
         _add_project(changed, client, old, ship)
     return changed
+
+
+def _warn_of_lost_columns(changed: jobs.JobChange, old: jobs.JobSpec) -> None:
+    """Warns of the variables that had a row's value, and lose it by this change."""
+    known = set(old.array.rows.placeholders) - set(BUILT_IN)
+
+    def columns(text: str) -> list[str]:
+        return [name.removeprefix("row.") for name in placeholders(text) if name in known]
+
+    for variable, text in sorted(changed.env.items()):
+        if lost := [column for column in columns(old.env.get(variable, "")) if column not in columns(text)]:
+            effect = "a fetch's `tasks.csv` and record get the new value, but `tasks()` keeps the submitted rows"
+            Kind.LOST_COLUMN.log(f"{variable} no longer comes from `{{{lost[0]}}}`; {effect}")
 
 
 def _add_project(changed: jobs.JobChange, client: Client, old: jobs.JobSpec, ship: str | os.PathLike[str]) -> None:

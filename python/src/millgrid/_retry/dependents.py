@@ -12,7 +12,8 @@ from .._errors import Conflict, Refused
 from .._grammar import refuse
 from .._grid import Grid
 from .._notice import logger
-from .._text import counted, named_jobs, one_line
+from .._text import counted, named_jobs
+from .._warnings import Kind
 from .._wire import GET_JOB, REVISION_RULES, jobs, request_id
 from .send import NOTHING_TO_RETRY, send
 
@@ -74,7 +75,7 @@ class Retries:
             try:
                 self._retry_dependent(job_id)
             except Refused as refusal:
-                logger.warning("millgrid: dependent job %d was not retried: %s", job_id, one_line(refusal.message))
+                Kind.DEPENDENT_NOT_RETRIED.log(f"dependent job {job_id} was not retried: {refusal.message}")
                 # Only the retry of the last failed job can revive a job that waits for several.
                 if refusal.reason != DEPENDENCY:
                     refusals.append(refusal)
@@ -138,8 +139,9 @@ class Retries:
     def _warn_of_the_rest(self) -> None:
         if self._skipped:
             hint = "run them with `retry(unfinished=True, dependents=True)` on each"
-            logger.warning("millgrid: tasks of dependent %s stay skipped; %s", named_jobs(sorted(self._skipped)), hint)
+            skipped = named_jobs(sorted(self._skipped))
+            Kind.DEPENDENT_NOT_RETRIED.log(f"tasks of dependent {skipped} stay skipped; {hint}")
         if self._out_of_date:
             stale = named_jobs(sorted(self._out_of_date))
             hint = 'once this retry has ended, update them with `retry(dependents="all")` on each'
-            logger.warning("millgrid: the results of dependent %s are now out of date; %s", stale, hint)
+            Kind.OUT_OF_DATE.log(f"the results of dependent {stale} are now out of date; {hint}")

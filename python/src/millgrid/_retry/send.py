@@ -29,6 +29,9 @@ def send(grid: Grid, before: jobs.Job, request: jobs.RetryJobRequest) -> jobs.Jo
         fetches = " and ".join(f"`fetch(to, revision={revision})`" for revision in revisions)
         kept = f"; the earlier files stay available with {fetches}" if revisions else ""
         logger.warning("millgrid: job %d reruns %s that had succeeded%s", job.id, counted(rerun, "task"), kept)
+        if revisions and not all(output.to_grid for output in before.spec.outputs):
+            copies = "within the limits for failed attempts, they are kept for a day"
+            logger.warning("millgrid: outputs with a destination of your own are overwritten; %s", copies)
     return job
 
 

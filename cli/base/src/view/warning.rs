@@ -1,0 +1,68 @@
+//! The kinds of warning about sweeps, shipping, fetches and retries.
+//!
+//! A warning ends with its kind in brackets. The wording may change, but a kind keeps its name, and the Python package
+//! (`python/src/millgrid/_warnings.py`) gives the same kind in the same situation.
+
+use std::fmt;
+
+/// The name of one kind of warning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Kind(&'static str);
+
+/// Results of selected tasks were not fetched.
+pub const LEFT_OUT: Kind = Kind("left-out");
+/// The user's files were moved out of a fetch's way.
+pub const KEPT_FILES: Kind = Kind("kept-files");
+/// A fetch has overwritten the files of another job.
+pub const OVERWROTE_FILES: Kind = Kind("overwrote-files");
+/// The directory also holds files of other jobs or attempts.
+pub const STRAY_FILES: Kind = Kind("stray-files");
+/// The directory's record is missing or damaged.
+pub const NO_RECORD: Kind = Kind("no-record");
+/// An object on S3 is no longer the one that was published.
+pub const OBJECT_OVERWRITTEN: Kind = Kind("object-overwritten");
+/// A retry has superseded results.
+pub const SUPERSEDED: Kind = Kind("superseded");
+/// Results were computed from others that have changed since.
+pub const OUT_OF_DATE: Kind = Kind("out-of-date");
+/// The job keeps no files.
+pub const NO_OUTPUTS: Kind = Kind("no-outputs");
+/// Links lead out of a directory.
+pub const OUTWARD_LINKS: Kind = Kind("outward-links");
+/// S3 refuses the grid's presigned URLs.
+pub const LINKS_REFUSED: Kind = Kind("links-refused");
+
+/// A row's value is pasted into the text of `sh -c`.
+pub const PASTED_VALUE: Kind = Kind("pasted-value");
+/// A command has GNU parallel's `{}` or one of its relatives.
+pub const PARALLEL_STRING: Kind = Kind("parallel-string");
+/// The job never uses a name of its rows.
+pub const UNUSED_NAME: Kind = Kind("unused-name");
+/// A sweep replaces a table's column.
+pub const REPLACED_COLUMN: Kind = Kind("replaced-column");
+/// Two tasks have the same row, and are reused by it.
+pub const EQUAL_ROWS: Kind = Kind("equal-rows");
+/// Tasks that depend on their index are reused by their row.
+pub const REUSE_BY_INDEX: Kind = Kind("reuse-by-index");
+/// Two tasks publish to the same key.
+pub const SAME_KEY: Kind = Kind("same-key");
+/// An output's destination looks like a key, but is a prefix.
+pub const DOUBLED_NAME: Kind = Kind("doubled-name");
+/// A variable no longer comes from its column.
+pub const LOST_COLUMN: Kind = Kind("lost-column");
+
+/// A dependent job was not retried.
+pub const DEPENDENT_NOT_RETRIED: Kind = Kind("dependent-not-retried");
+
+impl Kind {
+    /// A warning's text with this kind at its end, or before the colon that announces another line.
+    pub fn tag(self, text: impl fmt::Display) -> String {
+        let Self(name) = self;
+        let text = text.to_string();
+
+        match text.strip_suffix(':') {
+            Some(announcement) => format!("{announcement} [{name}]:"),
+            None => format!("{text} [{name}]"),
+        }
+    }
+}

@@ -1,0 +1,52 @@
+"""The kinds of warning about sweeps, shipping, fetches and retries.
+
+A warning ends with its kind in brackets. The wording may change, but a kind keeps its name, and the command line
+(`cli/base/src/view/warning.rs`, which describes each) gives the same kind in the same situation.
+"""
+
+from __future__ import annotations
+
+import enum
+
+from ._notice import logger
+from ._text import one_line
+
+
+class Kind(enum.Enum):
+    """One kind of warning."""
+
+    LEFT_OUT = "left-out"
+    KEPT_FILES = "kept-files"
+    OVERWROTE_FILES = "overwrote-files"
+    STRAY_FILES = "stray-files"
+    NO_RECORD = "no-record"
+    OBJECT_OVERWRITTEN = "object-overwritten"
+    SUPERSEDED = "superseded"
+    OUT_OF_DATE = "out-of-date"
+    NO_OUTPUTS = "no-outputs"
+    OUTWARD_LINKS = "outward-links"
+    LINKS_REFUSED = "links-refused"
+
+    PASTED_VALUE = "pasted-value"
+    PARALLEL_STRING = "parallel-string"
+    REPLACED_COLUMN = "replaced-column"
+    EQUAL_ROWS = "equal-rows"
+    REUSE_BY_INDEX = "reuse-by-index"
+    SAME_KEY = "same-key"
+    DOUBLED_NAME = "doubled-name"
+    LOST_COLUMN = "lost-column"
+
+    DEPENDENT_NOT_RETRIED = "dependent-not-retried"
+
+    def tag(self, text: str) -> str:
+        """A warning's text with this kind at its end."""
+        return f"{text} [{self.value}]"
+
+    def log(self, text: str) -> None:
+        """Logs a warning of this kind."""
+        log(self.tag(text))
+
+
+def log(text: str) -> None:
+    """Logs a remark in one line."""
+    logger.warning("millgrid: %s", one_line(text))
