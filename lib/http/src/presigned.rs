@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::{Client, Response, StatusCode};
+use reqwest::{Client, Response, StatusCode, header::RANGE};
 use rustls::RootCertStore;
 use url::Url;
 
@@ -66,10 +66,16 @@ impl PresignedClient {
         Ok((response.status(), start))
     }
 
-    /// Sends a `GET` once, and returns the response of any status before its body is read.
-    pub async fn get(&self, url: &str) -> Result<Download<'_>, Failure> {
+    /// Sends a `GET` of the bytes from `offset` on, and returns the response of any status before its body is read. A server
+    /// that ignores the offset answers 200 instead of 206.
+    pub async fn get(&self, url: &str, offset: u64) -> Result<Download<'_>, Failure> {
+        let mut request = self.client.get(url);
+        if offset > 0 {
+            request = request.header(RANGE, format!("bytes={offset}-"));
+        }
+
         Ok(Download {
-            response: self.in_time(self.client.get(url).send()).await?,
+            response: self.in_time(request.send()).await?,
             server: self,
         })
     }

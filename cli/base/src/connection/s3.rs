@@ -317,29 +317,40 @@ impl Store {
 
     /// Begins to read an object.
     pub async fn open(&self, from: &Location) -> Result<GetObjectOutput, Failure> {
+        let object = self.open_at(from, 0).await?;
+        object.ok_or_else(|| no_object(from))
+    }
+
+    /// Begins to read an object at an offset; `None` if there is no such object.
+    pub async fn open_at(
+        &self,
+        from: &Location,
+        offset: u64,
+    ) -> Result<Option<GetObjectOutput>, Failure> {
         let Location { bucket, key } = from;
-        let error = match self
-            .buckets
-            .read(bucket, |client| {
-                client.get_object().bucket(bucket).key(key).send()
-            })
-            .await
-        {
+        let range = (offset > 0).then(|| format!("bytes={offset}-"));
+        let get = |client: Client| {
+            let request = client.get_object().bucket(bucket).key(key);
+            request.set_range(range.clone()).send()
+        };
+        let error = match self.buckets.read(bucket, get).await {
             // SeaweedFS answers for a directory as for an empty object without an ETag.
-            Ok(got) if got.e_tag() == Some("\"\"") => return Err(no_object(from)),
-            Ok(got) => return Ok(got),
+            Ok(got) if got.e_tag() == Some("\"\"") => return Ok(None),
+            Ok(got) => return Ok(Some(got)),
             Err(error) => error,
         };
+
         let is_missing = match Denial::of(&error) {
-            _ if status(&error) != Some(403) => false,
+            _ if status(&error) != Some(403) => {
+                matches!(error.code(), Some("NoSuchKey" | "NotFound"))
+            }
             Denial::Unexplained => self.buckets.lacks(bucket, key).await,
             denial => denial.means_missing_key(),
         };
-        Err(if is_missing {
-            no_object(from)
-        } else {
-            failure(&error, "read", from)
-        })
+        if is_missing {
+            return Ok(None);
+        }
+        Err(failure(&error, "read", from))
     }
 
     /// All objects below a prefix.

@@ -4,6 +4,11 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::failure::Failure;
 
+/// The directory in which a fetch holds unfinished downloads.
+pub const FETCH_PARTIAL: &str = ".millgrid-partial";
+/// The directory into which a fetch moves the user's files that are in its way.
+pub const FETCH_KEPT: &str = ".millgrid-kept";
+
 /// The file of this relative name below a folder.
 ///
 /// # Errors

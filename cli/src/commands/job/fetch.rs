@@ -1,9 +1,15 @@
 //! `millgrid fetch`, and `--fetch` of `run` and `submit`.
 
 mod account;
+mod checkpoint;
 mod directory;
 mod download;
+mod fetched;
+mod kept;
 mod record;
+mod selection;
+mod staging;
+mod table;
 mod transfer;
 
 use std::{
@@ -16,21 +22,26 @@ use cli_base::{
     failure::Failure,
     grammar::selector::Selector,
     tracking::results,
-    view::{counted, out_of_date::OutOfDate, output},
+    view::{counted, out_of_date::OutOfDate, output, times, warning},
 };
-use proto::v1::{GetMemberRequest, Job, ListResultsRequest};
+use proto::v1::{GetMemberRequest, Job};
 use submission::build::PreparedJob;
 
 use self::{
-    directory::{Directory, Fetched},
-    download::Downloader,
+    account::Absent,
+    directory::Directory,
+    download::{Downloader, Listed},
+    fetched::Fetched,
     record::FetchedJob,
+    selection::{Listing, Selection},
 };
 use super::Object;
 use crate::commands::wait;
 
 /// The first version of the rules under which all coordinators list the results of a revision.
 const REVISION_RULES: u32 = 10;
+/// The first version under which all coordinators list checkpoints.
+const CHECKPOINT_RULES: u32 = 11;
 
 /// Arguments of fetch.
 #[derive(Debug, Clone, clap::Args)]
@@ -38,7 +49,7 @@ pub struct Args {
     /// A job or some of its tasks: 42, 42.7, 42.0-9, last
     #[arg(value_name = "JOB")]
     selector: Selector,
-    /// The output directory; created if it is missing. Existing files with the same names are overwritten
+    /// The output directory; created if it is missing. Only missing and changed files are downloaded, and your own files that are in the way move to DIR/.millgrid-kept/
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
     /// Delete the files that earlier fetches wrote into the directory, except those that you have changed
@@ -50,6 +61,12 @@ pub struct Args {
     /// Download the files that failed and cancelled attempts left in the last day, with one directory per attempt
     #[arg(long)]
     failed: bool,
+    /// Download each task's last saved checkpoint instead of its results, even while it runs
+    #[arg(long, conflicts_with_all = ["failed", "revision", "replace"])]
+    checkpoint: bool,
+    /// Exit with 6 if results are left out, for example because a task has failed or not finished
+    #[arg(long)]
+    strict: bool,
     /// Accept the charges of requester-pays buckets: your AWS account pays for the requests and the transfer
     #[arg(long)]
     requester_pays: bool,
@@ -58,33 +75,47 @@ pub struct Args {
 /// One fetch of a job's files.
 struct Fetch<'a> {
     job: &'a Job,
-    request: ListResultsRequest,
+    selection: Selection,
     to: &'a Path,
     replace: bool,
+    strict: bool,
     requester_pays: bool,
     grid: &'a client::Grid,
     context: &'a Context,
 }
 
+/// The outcome of a download that has finished.
+struct Downloaded {
+    objects: Vec<Object>,
+    /// The number of selected tasks whose files are left out.
+    left_out: u64,
+}
+
 /// Downloads outputs to the paths that they had in their task's directory.
 pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
     let job = context::job(grid, context::job_id(grid, args.selector.job).await?).await?;
-    if args.revision.is_some() {
-        context::require_rules(grid, REVISION_RULES, "`--revision`").await?;
-    }
+    let listing = match args.revision {
+        Some(revision) => {
+            context::require_rules(grid, REVISION_RULES, "`--revision`").await?;
+            Listing::Revision(revision)
+        }
+        None if args.checkpoint => {
+            context::require_rules(grid, CHECKPOINT_RULES, "`--checkpoint`").await?;
+            Listing::Checkpoints
+        }
+        None if args.failed => Listing::Failed,
+        None => Listing::Results,
+    };
 
     let fetch = Fetch {
         job: &job,
-        request: ListResultsRequest {
-            job_id: job.id,
+        selection: Selection {
             ranges: args.selector.tasks,
-            failed: args.failed,
-            revision: args.revision,
-            copies: args.revision.is_some(),
-            page_token: String::new(),
+            listing,
         },
         to: &args.to,
         replace: args.replace,
+        strict: args.strict,
         requester_pays: args.requester_pays,
         grid,
         context,
@@ -130,12 +161,10 @@ pub async fn at_end(
     };
     let fetch = Fetch {
         job,
-        request: ListResultsRequest {
-            job_id: job.id,
-            ..ListResultsRequest::default()
-        },
+        selection: Selection::default(),
         to,
         replace: false,
+        strict: false,
         requester_pays: false,
         grid: &context.grid()?,
         context,
@@ -161,58 +190,52 @@ pub async fn at_end(
 impl Fetch<'_> {
     /// Downloads the files, and records those that were written, even after a failure or Ctrl-C.
     async fn run(&self) -> Result<Vec<Object>, Failure> {
-        let directory = Directory::open(self.to, self.replace);
-        if directory.lacks_record() && account::has_table(self.to) {
-            self.context.note(&format!(
-                "warning: `{}` holds an earlier fetch that left no record, so its files are neither named nor deleted",
-                self.to.display()
-            ));
-        }
-
         let member = self.grid.cluster().member(GetMemberRequest {}).await;
         let entry = FetchedJob::new(self.job, member.ok().map(|member| member.cluster_id));
-        let earlier = directory.earlier_entry(&entry);
+        let directory = Directory::open(self.to, entry, &self.selection, self.replace)?;
+        if directory.lacks_record() && table::is_in(self.to) {
+            self.context.note(&warning::NO_RECORD.tag(format!(
+                "warning: `{}` holds an earlier fetch that left no record, so its files are neither named nor deleted",
+                self.to.display()
+            )));
+        }
 
         let mut fetched = Fetched::default();
         let downloaded = tokio::select! {
-            downloaded = self.download(&directory, earlier, &mut fetched) => downloaded,
-            // Dropping the downloads removes their partial files.
+            downloaded = Box::pin(self.download(&directory, &mut fetched)) => downloaded,
             () = wait::interrupt() => {
-                Err(Failure::Interrupted { hint: format!("files are missing; run `millgrid job fetch {} --to DIR`", self.job.id) })
+                Err(Failure::Interrupted { hint: format!("files are missing; `millgrid job fetch {} --to DIR` continues", self.job.id) })
             }
         };
 
-        let settled = directory.settle(entry, &self.request, &fetched);
-        for remark in settled.iter().flatten() {
+        let mut remarks = Vec::new();
+        let settled = directory.settle(&mut fetched, &mut remarks);
+        for remark in &remarks {
             self.context.note(remark);
         }
 
-        let objects = downloaded?;
+        let downloaded = downloaded?;
         settled?;
-        if !fetched.missing.is_empty() {
-            return Err(self.failure_of_missing(fetched.missing.len() as u64));
-        }
-        Ok(objects)
+        self.check_complete(&downloaded, &fetched)?;
+        Ok(downloaded.objects)
     }
 
-    /// Downloads the files and the table of rows. `earlier` has the files of this job that the directory holds already.
+    /// Downloads the files and the table of rows.
     async fn download(
         &self,
         directory: &Directory<'_>,
-        earlier: Option<&FetchedJob>,
         fetched: &mut Fetched,
-    ) -> Result<Vec<Object>, Failure> {
+    ) -> Result<Downloaded, Failure> {
         let Self {
-            job,
-            to,
-            grid,
-            context,
-            ..
+            job, grid, context, ..
         } = *self;
+        let listing = self.selection.listing;
+        let earlier = directory.earlier_entry();
 
         let out_of_date = results::out_of_date(job, grid).await.map(OutOfDate::from);
         let downloader = Downloader {
             job,
+            selection: &self.selection,
             directory,
             out_of_date: out_of_date.as_ref(),
             requester_pays: self.requester_pays,
@@ -222,57 +245,160 @@ impl Fetch<'_> {
         if let Some(earlier) = earlier {
             fetched.results = downloader.present_results(earlier).await?;
         }
-        let mut listed = downloader.all(self.request.clone(), fetched).await?;
 
-        let count = fetched.files().count() as u64;
-        let unended = if job.end_time.is_none() {
+        let listed = if listing == Listing::Checkpoints {
+            Listed {
+                objects: downloader
+                    .checkpoints(self.checkpoint_path()?, fetched)
+                    .await?,
+                ..Listed::default()
+            }
+        } else {
+            downloader.all(fetched).await?
+        };
+        self.tell_files(fetched);
+
+        // The table of an earlier fetch may show tasks as succeeded that have failed since.
+        if table::is_needed(job) && (!fetched.attempts.is_empty() || earlier.is_some()) {
+            let arrival = table::write(job, directory, fetched, grid).await?;
+            let path = self.to.join(&arrival.place);
+            fetched.arrivals.push(arrival);
+            directory.commit(fetched)?;
+            context.note(&format!(
+                "the parameters of each directory are in {}",
+                path.display()
+            ));
+        }
+
+        let left_out = self.tell_left_out(&listed).await?;
+        let lists_results = matches!(listing, Listing::Results | Listing::Revision(_));
+        if let Some(out_of_date) = out_of_date.filter(|_| lists_results) {
+            context.note(&warning::OUT_OF_DATE.tag(format!("warning: {}", out_of_date.words())));
+        }
+        Ok(Downloaded {
+            objects: listed.objects,
+            left_out,
+        })
+    }
+
+    fn checkpoint_path(&self) -> Result<&str, Failure> {
+        let spec = self.job.spec.as_ref();
+        let checkpoint = spec
+            .and_then(|spec| spec.checkpoint.as_ref())
+            .ok_or_else(|| {
+                Failure::not_found(format!("job {} saves no checkpoints", self.job.id))
+                    .hint("submit it with `--checkpoint DIR`")
+            })?;
+        Ok(&checkpoint.path)
+    }
+
+    fn tell_files(&self, fetched: &Fetched) {
+        let files = counted(fetched.files().count() as u64, "file");
+        let may_grow =
+            self.job.end_time.is_none() && self.selection.listing != Listing::Checkpoints;
+        let unended = if may_grow {
             "; the job has not finished and may publish more"
         } else {
             ""
         };
-        context.note(&format!(
-            "{} -> {}{unended}",
-            counted(count, "file"),
-            to.display()
-        ));
-        // The table of an earlier fetch may show tasks as succeeded that have failed since.
-        if count > 0 || earlier.is_some() {
-            fetched.table = account::write_rows(job, to, grid, context).await?;
+        self.context
+            .note(&format!("{files} -> {}{unended}", self.to.display()));
+
+        if fetched.unchanged > 0 {
+            let unchanged = counted(fetched.unchanged, "file");
+            self.context
+                .note(&format!("{unchanged} needed no download"));
         }
 
-        if !has_outputs(job) {
-            context.note(&format!(
-                "job {} had no `--out`, so no files were kept; submit it with e.g. `--out results/`",
-                job.id
+        let saves = fetched
+            .attempts
+            .values()
+            .filter_map(|task| task.save.as_ref());
+        if let Some(oldest) = saves.map(|save| save.time).min() {
+            let subject = if fetched.attempts.len() == 1 {
+                "the"
+            } else {
+                "the oldest"
+            };
+            self.context.note(&format!(
+                "{subject} checkpoint was saved at {}",
+                times::local(oldest)
             ));
-        } else if let Some(revision) = self.request.revision {
-            account::tell_revision(job, revision, &listed.objects, context);
-        } else if !self.request.failed {
-            let ranges = self.request.ranges.clone();
-            let of_missing = account::tell_missing(job, ranges, &listed.objects, grid, context);
-            listed.superseded_revisions.extend(of_missing.await?);
-            account::tell_superseded(job, &listed.superseded_revisions, context);
-        } else if listed.objects.is_empty() {
-            context.note("no failed attempt has left files in the last day");
         }
-
-        if let Some(out_of_date) = out_of_date.filter(|_| !self.request.failed) {
-            context.note(&format!("warning: {}", out_of_date.words()));
-        }
-        Ok(listed.objects)
     }
 
-    fn failure_of_missing(&self, count: u64) -> Failure {
+    /// Says which tasks have no files, and why. Returns the number of those that are left out.
+    async fn tell_left_out(&self, listed: &Listed) -> Result<u64, Failure> {
+        let Self {
+            job, grid, context, ..
+        } = *self;
+        let listing = self.selection.listing;
+
+        if listing != Listing::Checkpoints && !has_outputs(job) {
+            context.note(&warning::NO_OUTPUTS.tag(format!(
+                "job {} had no `--out`, so no files were kept; submit it with e.g. `--out results/`",
+                job.id
+            )));
+            return Ok(0);
+        }
+        if listing == Listing::Failed {
+            if listed.objects.is_empty() {
+                context.note("no failed attempt has left files in the last day");
+            }
+            return Ok(0);
+        }
+        if context.globals.quiet && !self.strict {
+            return Ok(0);
+        }
+
+        let absent = Absent::find(job, &self.selection, &listed.objects, grid).await?;
+        absent.tell(job, listing, context);
+        if let Listing::Revision(revision) = listing {
+            account::tell_revision(job, revision, &listed.objects, context);
+        } else if listing == Listing::Results {
+            let revisions = &listed.superseded_revisions | &absent.superseded_revisions;
+            account::tell_superseded(job, &revisions, context);
+        }
+        Ok(absent.left_out)
+    }
+
+    /// Fails if the grid has lost files, or with `--strict` if any others are left out.
+    fn check_complete(&self, downloaded: &Downloaded, fetched: &Fetched) -> Result<(), Failure> {
+        let id = self.job.id;
+        if let Some(first) = fetched.missing.first() {
+            return Err(self.failure_of_missing(fetched.missing.len() as u64, first));
+        }
+        if self.selection.listing == Listing::Checkpoints && downloaded.objects.is_empty() {
+            let hint = "a checkpoint is kept from the first save until its task succeeds, or its job is removed or archived";
+            return Err(Failure::not_found(format!("job {id} has no such checkpoint")).hint(hint));
+        }
+
+        let overwritten = fetched.files().filter(|file| file.overwritten).count() as u64;
+        if self.strict && downloaded.left_out > 0 {
+            let tasks = counted(downloaded.left_out, "task");
+            return Err(Failure::conflict(format!("the fetch of job {id} has left out {tasks}"))
+                .hint(format!("`millgrid show {id} --tasks` lists their states; wait for them or retry them, and fetch again")));
+        }
+        if self.strict && overwritten > 0 {
+            let files = counted(overwritten, "file");
+            return Err(Failure::conflict(format!(
+                "something else has overwritten {files} of job {id} on S3"
+            ))
+            .hint("run the tasks again"));
+        }
+        Ok(())
+    }
+
+    fn failure_of_missing(&self, count: u64, first: &str) -> Failure {
         let message = format!(
-            "the grid no longer has {} of job {}",
+            "the grid no longer has {} of job {}, such as `{first}`",
             counted(count, "file"),
             self.job.id
         );
-        let cause = match self.request.revision {
-            Some(_) => {
-                "they have expired or were cleaned, or a retry overwrote them and no copy could be kept"
-            }
-            None => "results expire, and `millgrid job clean` deletes them; run the tasks again",
+        let cause = if matches!(self.selection.listing, Listing::Revision(_)) {
+            "they have expired or were cleaned, or a retry overwrote them and no copy could be kept"
+        } else {
+            "results expire, and `millgrid job clean` deletes them; run the tasks again"
         };
         let unreplaced = if self.replace {
             "; the files of earlier fetches were not deleted"

@@ -14,7 +14,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use cli_base::{failure::Failure, local::files};
+use cli_base::{
+    failure::Failure,
+    local::{
+        destination::{FETCH_KEPT, FETCH_PARTIAL},
+        files,
+    },
+};
 
 use super::{
     pattern::{Pattern, expand_braces},
@@ -156,7 +162,8 @@ impl Rules {
         if is_directory {
             let is_environment =
                 path.join("pyvenv.cfg").exists() || path.join("conda-meta").is_dir();
-            return if is_environment || name == "__pycache__" {
+            let is_scratch = ["__pycache__", FETCH_PARTIAL, FETCH_KEPT].contains(&&*name);
+            return if is_environment || is_scratch {
                 Verdict::Ignored
             } else if is_fetched(path) {
                 Verdict::Fetched

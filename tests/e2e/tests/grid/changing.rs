@@ -125,7 +125,7 @@ fn outputs_are_fetched_into_their_folder_and_nowhere_else() {
     .exits(1);
     assert!(!grid.file("unfetched/res").exists());
     grid.put(&format!("fetched/{plain}/0/n"), "another");
-    grid.shell(&format!("millgrid job fetch {plain} --to fetched"))
+    grid.shell(&format!("millgrid job fetch {plain} --to fetched-later"))
         .ok()
         .complains(&["overwritten"]);
 }

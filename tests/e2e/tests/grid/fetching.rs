@@ -92,6 +92,37 @@ fn a_sweep_is_fetched_with_its_rows_and_the_files_of_failures_stay_apart() {
 }
 
 #[test]
+fn a_fetch_shows_retried_values_keeps_edits_and_gets_a_checkpoint() {
+    let grid = Grid::shared();
+    let shell = shell_of(&grid, "fetch-fay");
+    let sweep = "millgrid submit --sweep lr=1,2,9 --env 'LR={lr}' --checkpoint ckpt --out n --fetch out \
+        -- sh -c 'echo $LR | tee n > ckpt/state; test $LR != 9'";
+    let id = shell(sweep).exits(1).id();
+    shell(&format!(
+        "millgrid retry {id}.1 --env LR=0.3; millgrid wait --any-outcome {id}"
+    ))
+    .ok();
+
+    shell(&format!("millgrid fetch {id} --to out --strict"))
+        .exits(6)
+        .complains(&["1 file needed no download", "[left-out]"]);
+    let table = "directory,state,row.lr\n0,succeeded,1\n1,succeeded,0.3\n2,failed,9\n";
+    assert_eq!(shell("cat out/tasks.csv").stdout, table);
+    let merge = format!("millgrid run --in rows:{id}:t.csv -- cat t.csv");
+    assert_eq!(shell(&merge).ok().stdout, table);
+
+    let edited = shell(&format!(
+        "echo mine > out/0/n; millgrid fetch {id}.0 --to out --strict; cat out/0/n out/.millgrid-kept/1/0/n"
+    ));
+    assert_eq!(edited.ok().complains(&["[kept-files]"]).stdout, "1\nmine\n");
+
+    let checkpoint =
+        format!("millgrid fetch {id}.2 --checkpoint --to saved; cat saved/2/ckpt/state");
+    assert_eq!(shell(&checkpoint).ok().stdout, "9\n");
+    shell_of(&grid, "fetch-gus")(&checkpoint).exits(4);
+}
+
+#[test]
 fn one_input_takes_all_results_of_an_array_and_each_job_is_fetched() {
     let grid = Grid::shared();
     let flow = r#"outputs = { n = true }

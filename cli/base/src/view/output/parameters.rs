@@ -27,10 +27,22 @@ impl ParameterTable {
         on_terminal: bool,
         grid: &client::Grid,
     ) -> Result<Self, Failure> {
+        Self::with_revised_rows(first, lists, on_terminal, grid, |_| ()).await
+    }
+
+    /// Like [`Self::new`], for tasks whose rows `revise` changes before they are added.
+    pub async fn with_revised_rows(
+        first: &str,
+        lists: &[ListTasksRequest],
+        on_terminal: bool,
+        grid: &client::Grid,
+        revise: impl Fn(&mut Task),
+    ) -> Result<Self, Failure> {
         let mut columns: Vec<String> = first.split(' ').map(str::to_owned).collect();
         let mut known = std::collections::HashSet::new();
         for list in lists {
-            let pages = grid.jobs().each_page_of_tasks(list.clone(), |tasks| {
+            let pages = grid.jobs().each_page_of_tasks(list.clone(), |mut tasks| {
+                tasks.iter_mut().for_each(&revise);
                 let names = tasks.iter().flat_map(parameters).map(|(name, _)| name);
                 columns.extend(names.filter(|name| known.insert(name.clone())));
                 columns.len() <= MAX_COLUMNS && tasks.iter().all(|task| !task.row.is_empty())

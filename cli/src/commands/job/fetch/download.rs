@@ -1,23 +1,30 @@
 //! Downloads a job's files page by page, and notes which attempt each came from.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    io,
+    path::Path,
+};
 
 use cli_base::{
     connection::context::Context,
     failure::Failure,
     terminal::progress,
     tracking::results,
-    view::{out_of_date::OutOfDate, rows, some},
+    view::{out_of_date::OutOfDate, rows, some, warning},
 };
+use client::row;
 use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
-use proto::v1::{
-    IndexRange, Job, ListResultsRequest, ListTasksRequest, ResultFile, Task, TaskState,
-};
+use proto::v1::{Job, ListTasksRequest, ResultFile, Task, TaskState};
 
 use super::{
-    directory::{Directory, Fetched, Place, TaskResult},
+    directory::{COMMIT_INTERVAL, Directory},
+    fetched::{Arrival, Content, Fetched, TaskResult},
     record::{FetchedAttempt, FetchedFile, FetchedJob, Status},
+    selection::{Listing, Selection, one_task},
+    staging::blocking,
     transfer::{Transfer, Transfers},
 };
 use crate::commands::job::Object;
@@ -30,6 +37,7 @@ const NAMED_TASKS: usize = 200;
 /// The download of one job's files into a directory.
 pub(super) struct Downloader<'a> {
     pub job: &'a Job,
+    pub selection: &'a Selection,
     pub directory: &'a Directory<'a>,
     pub out_of_date: Option<&'a OutOfDate>,
     pub requester_pays: bool,
@@ -48,10 +56,18 @@ pub(super) struct Listed {
 
 /// One page of files that is being downloaded.
 struct Page<'p> {
-    request: &'p ListResultsRequest,
     files: &'p [ResultFile],
+    /// Whether the files name their copies.
+    has_copies: bool,
     /// The files' tasks, by index.
     tasks: &'p BTreeMap<u64, Task>,
+}
+
+/// The outcome for one listed file.
+enum Outcome {
+    /// The directory has it already.
+    Unchanged(FetchedFile),
+    Transferred(Transfer),
 }
 
 /// The reasons to read a page again.
@@ -87,19 +103,15 @@ impl Downloader<'_> {
         Ok(results)
     }
 
-    /// Downloads page by page, since the URLs of a page expire. Each file is in `fetched` as soon as it is written.
-    pub async fn all(
-        &self,
-        mut request: ListResultsRequest,
-        fetched: &mut Fetched,
-    ) -> Result<Listed, Failure> {
+    /// Downloads page by page, since the URLs of a page expire. Each file is in `fetched` as soon as it is complete.
+    pub async fn all(&self, fetched: &mut Fetched) -> Result<Listed, Failure> {
+        let mut request = self.selection.request(self.job.id);
         let bar = progress::bar(
             !self.context.globals.quiet,
             0,
             "fetching {bytes}  {elapsed}",
         );
         let mut listed = Listed::default();
-        let mut settled = BTreeSet::new();
         let mut uses_links = true;
 
         loop {
@@ -113,12 +125,12 @@ impl Downloader<'_> {
 
             let tasks = self.tasks_of(&answer.files).await?;
             let page = Page {
-                request: &request,
                 files: &answer.files,
+                has_copies: request.copies,
                 tasks: &tasks,
             };
-            let settled_before = settled.len();
-            let obstacles = self.download(&page, &mut settled, fetched, &bar).await?;
+            let settled_before = fetched.settled.len();
+            let obstacles = self.download(&page, fetched, &bar).await?;
 
             // Most fetches need no copy, and signing their URLs takes the coordinator as long again.
             if obstacles.needs_copies {
@@ -127,9 +139,9 @@ impl Downloader<'_> {
             }
             if obstacles.is_denied {
                 // The same page has new URLs. Fresh ones are refused where the coordinators may not read.
-                if settled.len() == settled_before {
+                if fetched.settled.len() == settled_before {
                     let note = "S3 refuses the grid's links; trying your own AWS credentials";
-                    bar.suspend(|| self.context.note(note));
+                    bar.suspend(|| self.context.note(&warning::LINKS_REFUSED.tag(note)));
                     uses_links = false;
                 }
                 continue;
@@ -142,16 +154,16 @@ impl Downloader<'_> {
             }
 
             if answer.next_page_token.is_empty() {
+                self.directory.commit(fetched)?;
                 fetched.is_finished = true;
                 return Ok(listed);
             }
             request.page_token = answer.next_page_token;
-            settled.clear();
         }
     }
 
     /// The tasks of some files, with their rows and attempts.
-    async fn tasks_of(&self, files: &[ResultFile]) -> Result<BTreeMap<u64, Task>, Failure> {
+    pub async fn tasks_of(&self, files: &[ResultFile]) -> Result<BTreeMap<u64, Task>, Failure> {
         let indexes: BTreeSet<u64> = files.iter().map(|file| file.index).collect();
         let details = ListTasksRequest {
             rows: true,
@@ -167,11 +179,7 @@ impl Downloader<'_> {
         indexes: BTreeSet<u64>,
         details: ListTasksRequest,
     ) -> Result<BTreeMap<u64, Task>, Failure> {
-        let ranges = Vec::from_iter(indexes.into_iter().map(|index| IndexRange {
-            first: index,
-            last: index,
-            step: 1,
-        }));
+        let ranges = Vec::from_iter(indexes.into_iter().map(one_task));
 
         let mut tasks = BTreeMap::new();
         for ranges in ranges.chunks(NAMED_TASKS) {
@@ -189,64 +197,115 @@ impl Downloader<'_> {
         Ok(tasks)
     }
 
-    /// Downloads the files of a page that aren't `settled` yet.
+    /// Downloads the files of a page that aren't settled yet.
     async fn download(
         &self,
         page: &Page<'_>,
-        settled: &mut BTreeSet<Place>,
         fetched: &mut Fetched,
         bar: &ProgressBar,
     ) -> Result<Obstacles, Failure> {
-        let wanted = self.wanted(page, settled)?;
-        for place in wanted.keys() {
-            self.directory.make_way(place);
-        }
-
-        let transfers =
-            &Transfers::new(page.request, page.files, self.requester_pays, self.context)?;
+        let wanted = self.wanted(page, &fetched.settled)?;
+        let transfers = &Transfers::new(
+            self.selection.listing,
+            page.files,
+            self.requester_pays,
+            &self.directory.staging,
+            self.context,
+        )?;
         let mut outcomes = stream::iter(wanted)
             .map(|(place, file)| async move {
-                let transfer = transfers.fetch(file, &place).await;
-                (place, file, transfer)
+                let outcome = self.update(file, &place, page, transfers).await;
+                (place, file, outcome)
             })
             .buffer_unordered(PARALLEL_DOWNLOADS);
 
         let mut obstacles = Obstacles::default();
-        while let Some((place, file, transfer)) = outcomes.next().await {
-            match transfer? {
-                Transfer::Done(written) => {
-                    bar.inc(written.size);
-                    if written.overwritten {
-                        bar.suspend(|| self.note_overwrite(file, &place));
+        loop {
+            self.directory.commit_if_due(fetched)?;
+            let (place, file, outcome) =
+                match tokio::time::timeout(COMMIT_INTERVAL, outcomes.next()).await {
+                    Ok(Some(next)) => next,
+                    Ok(None) => return Ok(obstacles),
+                    // Complete files don't wait for a large one.
+                    Err(_) => continue,
+                };
+
+            match outcome? {
+                Outcome::Unchanged(known) => fetched.add_unchanged(self.entry(page, file, known)),
+                Outcome::Transferred(Transfer::Done(staged)) => {
+                    bar.inc(staged.file.size);
+                    if staged.file.overwritten {
+                        bar.suspend(|| self.warn_of_overwrite(file, &place));
                     }
-                    self.add(page, file, written, fetched);
+                    fetched.arrivals.push(Arrival {
+                        place: place.clone(),
+                        staged: staged.path,
+                        content: Content::Attempt(self.entry(page, file, staged.file)),
+                    });
                 }
-                Transfer::Overwritten if !page.request.copies => {
+                Outcome::Transferred(Transfer::Overwritten) if !page.has_copies => {
                     obstacles.needs_copies = true;
                     continue;
                 }
-                Transfer::Missing | Transfer::Overwritten => {
-                    fetched.missing.insert(place.name.clone());
+                Outcome::Transferred(Transfer::Missing | Transfer::Overwritten) => {
+                    fetched.missing.insert(place.clone());
                 }
-                Transfer::Denied => {
+                Outcome::Transferred(Transfer::Denied) => {
                     obstacles.is_denied = true;
                     continue;
                 }
             }
-            settled.insert(place);
+            fetched.settled.insert(place);
         }
-        Ok(obstacles)
+    }
+
+    /// Downloads a file, unless the directory has that version.
+    async fn update(
+        &self,
+        file: &ResultFile,
+        place: &str,
+        page: &Page<'_>,
+        transfers: &Transfers<'_>,
+    ) -> Result<Outcome, Failure> {
+        if let Some(known) = self.directory.known_version(place, &file.etag, file.size) {
+            let path = self.directory.path.join(place);
+            let recorded = known.file.clone();
+
+            if known.attempt == Some((file.index, file.attempt)) {
+                if blocking(move || recorded.is_unchanged_at(&path)).await {
+                    return Ok(Outcome::Unchanged(known.file.clone()));
+                }
+            } else {
+                // Another attempt wrote the same bytes, but perhaps another execute bit, which only a request tells.
+                let scratch = self.directory.staging.scratch(place);
+                let download = self
+                    .directory
+                    .staging
+                    .download(place, &file.url, &file.etag);
+                let _ = blocking(move || copy_if_unchanged(&recorded, &path, &scratch, &download))
+                    .await;
+            }
+        }
+
+        let transfer = transfers.fetch(file, place, page.has_copies).await?;
+        Ok(Outcome::Transferred(transfer))
     }
 
     /// The files of a page by their places. Workers report the paths, so all are checked before any is written.
     fn wanted<'p>(
         &self,
         page: &Page<'p>,
-        settled: &BTreeSet<Place>,
-    ) -> Result<BTreeMap<Place, &'p ResultFile>, Failure> {
+        settled: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, &'p ResultFile>, Failure> {
         let mut wanted = BTreeMap::new();
         for file in page.files {
-            let place = self.place(file, page.request.failed)?;
+            let attempt = if self.selection.listing == Listing::Failed {
+                format!("attempt-{}/", file.attempt)
+            } else {
+                String::new()
+            };
+            let place = self.place(file.index, &format!("{attempt}{}", file.path))?;
+
             // A file with several destinations is read where that needs no credentials.
             let is_better = !wanted.contains_key(&place) || !file.download_url.is_empty();
             if is_better && !settled.contains(&place) {
@@ -256,50 +315,66 @@ impl Downloader<'_> {
         Ok(wanted)
     }
 
-    fn place(&self, file: &ResultFile, failed: bool) -> Result<Place, Failure> {
+    /// The path below the directory for a task's file.
+    pub fn place(&self, index: u64, path: &str) -> Result<String, Failure> {
         let spec = self.job.spec.as_ref();
         let is_array = self.job.task_count > 1 || spec.is_some_and(|spec| spec.array.is_some());
-        let task = if is_array {
-            format!("{}/", file.index)
+
+        if is_array {
+            self.directory.place(&format!("{index}/{path}"))
         } else {
-            String::new()
-        };
-        let attempt = if failed {
-            format!("attempt-{}/", file.attempt)
-        } else {
-            String::new()
-        };
-        self.directory
-            .place(&format!("{task}{attempt}{}", file.path))
+            self.directory.place(path)
+        }
     }
 
-    /// Adds a file that was written to the entry of its attempt.
-    fn add(&self, page: &Page<'_>, file: &ResultFile, written: FetchedFile, fetched: &mut Fetched) {
-        let attempt = fetched
-            .attempts
-            .entry((file.index, file.attempt))
-            .or_insert_with(|| self.attempt_of(page, file));
-        attempt.files.push(written);
+    /// The record's entry for a listed file.
+    fn entry(&self, page: &Page<'_>, file: &ResultFile, local: FetchedFile) -> FetchedAttempt {
+        let status = if self.selection.listing == Listing::Failed {
+            Status::Failed
+        } else if file.superseded {
+            Status::Superseded
+        } else {
+            Status::Current
+        };
+
+        FetchedAttempt {
+            files: vec![local],
+            ..self.attempt_of(file, page.tasks.get(&file.index), status)
+        }
     }
 
-    fn attempt_of(&self, page: &Page<'_>, file: &ResultFile) -> FetchedAttempt {
-        let task = page.tasks.get(&file.index);
+    /// The attempt that a file came from, without any files yet.
+    pub fn attempt_of(
+        &self,
+        file: &ResultFile,
+        task: Option<&Task>,
+        status: Status,
+    ) -> FetchedAttempt {
         let mut attempts = task.into_iter().flat_map(|task| &task.attempts);
         let attempt = attempts.find(|attempt| attempt.number == file.attempt);
         let if_latest = task.filter(|task| task.attempt == file.attempt);
 
-        let status = status_of(file, page.request);
+        let revision = file.revision.or(attempt.map(|attempt| attempt.revision));
+        let as_run = task.map(|task| {
+            row::as_run(
+                self.job,
+                revision.unwrap_or_default(),
+                task.index,
+                &task.row,
+            )
+        });
         let spec = self.job.spec.as_ref();
 
         FetchedAttempt {
             index: file.index,
             attempt: file.attempt,
-            revision: file.revision.or(attempt.map(|attempt| attempt.revision)),
-            parameters: task.and_then(|task| rows::json(&task.row)),
+            revision,
+            parameters: as_run.as_deref().and_then(rows::json),
             status,
             out_of_date: status == Status::Current && self.is_out_of_date(file.index),
             reused_from: if_latest.and_then(|task| some(task.reused_job_id)),
             resumed: file.attempt > 1 && spec.is_some_and(|spec| spec.checkpoint.is_some()),
+            save: None,
             files: Vec::new(),
         }
     }
@@ -308,21 +383,30 @@ impl Downloader<'_> {
         self.out_of_date.is_some_and(|all| all.includes(index))
     }
 
-    fn note_overwrite(&self, file: &ResultFile, place: &Place) {
-        let url = &file.url;
-        let path = place.path.display();
-        self.context.note(&format!(
-            "{url} was overwritten after it was published: `{path}` has the newer content"
-        ));
+    fn warn_of_overwrite(&self, file: &ResultFile, place: &str) {
+        self.context.note(&warning::OBJECT_OVERWRITTEN.tag(format!(
+            "{} was overwritten after it was published: `{}` has the newer content",
+            file.url,
+            self.directory.path.join(place).display()
+        )));
     }
 }
 
-fn status_of(file: &ResultFile, request: &ListResultsRequest) -> Status {
-    if request.failed {
-        Status::Failed
-    } else if file.superseded {
-        Status::Superseded
+/// Starts a download with the content of the recorded file at `path`, if that is still as it was fetched.
+fn copy_if_unchanged(
+    recorded: &FetchedFile,
+    path: &Path,
+    scratch: &Path,
+    download: &Path,
+) -> io::Result<()> {
+    if !fs::symlink_metadata(path)?.is_file() {
+        return Ok(());
+    }
+
+    io::copy(&mut File::open(path)?, &mut File::create(scratch)?)?;
+    if recorded.is_unchanged_at(scratch) {
+        fs::rename(scratch, download)
     } else {
-        Status::Current
+        fs::remove_file(scratch)
     }
 }

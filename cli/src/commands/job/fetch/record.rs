@@ -5,11 +5,11 @@
 use std::{
     fs::{self, File},
     io::{self, BufReader, Read},
+    mem,
     path::Path,
 };
 
 use cli_base::{
-    connection::s3::PartialFile,
     failure::Failure,
     view::{
         some, text,
@@ -27,19 +27,22 @@ const SCHEMA: &str = "millgrid/fetch/v1";
 const MAX_RECORD_BYTES: u64 = 1 << 30;
 
 /// All files that fetches have written into one directory, and that are still there.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Record {
     schema: String,
     pub jobs: Vec<FetchedJob>,
+    /// The files that a fetch is adding or removing. Each is what its entry says only if it has the recorded hash.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pending: Vec<FetchedJob>,
 }
 
 /// A job with files in the directory.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct FetchedJob {
     /// The cluster id of the grid that the job was last fetched from.
     grid: Option<String>,
     pub job_id: u64,
-    pub name: String,
+    name: String,
     create_time: Moment,
     /// The command, with its placeholders.
     command: Vec<String>,
@@ -51,7 +54,7 @@ pub(super) struct FetchedJob {
 }
 
 /// The project and the image of one revision. It has no variables, whose values may be secret.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 struct Code {
     number: u32,
     project_hash: Option<String>,
@@ -66,7 +69,7 @@ pub(super) struct FetchedAttempt {
     pub index: u64,
     pub attempt: u32,
     pub revision: Option<u32>,
-    /// The task's row of a sweep.
+    /// The task's row of a sweep, with the values that the attempt ran with.
     pub parameters: Option<Box<RawValue>>,
     pub status: Status,
     pub out_of_date: bool,
@@ -74,7 +77,18 @@ pub(super) struct FetchedAttempt {
     pub reused_from: Option<u64>,
     /// Whether the attempt may have continued from the checkpoint of an earlier one.
     pub resumed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub save: Option<Save>,
     pub files: Vec<FetchedFile>,
+}
+
+/// The save that a checkpoint's files came from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Save {
+    pub time: Moment,
+    pub etag: String,
+    /// The number of files and links in the whole save.
+    pub file_count: u64,
 }
 
 /// The standing of an attempt's files, as of the last fetch of its job.
@@ -87,6 +101,8 @@ pub(super) enum Status {
     Superseded,
     /// The attempt failed or was cancelled, and left these files.
     Failed,
+    /// The attempt saved these files as its checkpoint.
+    Checkpoint,
 }
 
 /// A file as a fetch wrote it.
@@ -98,12 +114,12 @@ pub(super) struct FetchedFile {
     pub blake3: String,
     /// Whether the object had been overwritten on S3, so that the content isn't the attempt's.
     pub overwritten: bool,
-}
-
-/// A file that is being written, and will be recorded.
-pub(super) struct NewFile<'a> {
-    partial: PartialFile<'a>,
-    hasher: blake3::Hasher,
+    /// The ETag under which the content was published.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etag: Option<String>,
+    /// The target of a checkpoint's link. The size and the hash are those of this text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link: Option<String>,
 }
 
 impl Default for Record {
@@ -111,6 +127,7 @@ impl Default for Record {
         Self {
             schema: SCHEMA.to_owned(),
             jobs: Vec::new(),
+            pending: Vec::new(),
         }
     }
 }
@@ -134,16 +151,57 @@ impl Record {
         Ok(Some(record))
     }
 
-    /// Replaces a directory's record.
-    pub fn write(&self, directory: &Path) -> Result<(), Failure> {
+    /// Replaces a directory's record, by way of a `temporary` file.
+    pub fn write(&self, directory: &Path, temporary: &Path) -> Result<(), Failure> {
         let path = directory.join(NAME);
         let mut json = serde_json::to_vec_pretty(self)
             .map_err(|error| Failure::file("write", &path, &io::Error::from(error)))?;
         json.push(b'\n');
 
-        let mut file = PartialFile::create(&path, false)?;
-        file.append(&json)?;
-        file.finish()
+        let written = fs::write(temporary, json).and_then(|()| fs::rename(temporary, &path));
+        written.map_err(|error| Failure::file("write", &path, &error))
+    }
+
+    /// Moves the files that are about to change to the pending ones.
+    pub fn suspend(&mut self, will_change: impl Fn(&FetchedFile) -> bool) {
+        for job in &mut self.jobs {
+            if job.files().any(&will_change) {
+                let mut suspended = job.clone();
+                suspended.retain_files(&will_change);
+                self.pending.push(suspended);
+                job.retain_files(|file| !will_change(file));
+            }
+        }
+        self.jobs.retain(FetchedJob::has_files);
+    }
+
+    /// Declares that all pending files are there.
+    pub fn adopt_pending(&mut self) {
+        for job in mem::take(&mut self.pending) {
+            if job.has_files() {
+                self.add(job);
+            }
+        }
+    }
+
+    /// Adds a job's files to those that the record has of it, and takes its newer description.
+    pub fn add(&mut self, mut job: FetchedJob) {
+        let attempts = mem::take(&mut job.tasks);
+        let table = job.table.take();
+        self.move_files_to(&mut job);
+        job.add_files(attempts, table);
+
+        if job.has_files() {
+            self.jobs.push(job);
+            self.jobs.sort_by_key(|job| job.job_id);
+        }
+    }
+
+    /// Takes a job's entry out of the record, and gives its files to `job`, which has none yet.
+    pub fn move_files_to(&mut self, job: &mut FetchedJob) {
+        if let Some(same) = self.jobs.iter().position(|one| one.is_same_job(job)) {
+            job.take_files_of(self.jobs.remove(same));
+        }
     }
 }
 
@@ -178,7 +236,7 @@ impl FetchedJob {
     ///
     /// A restore of the grid may have lost a revision, and a retry may have given its number to other code. Files of such a
     /// revision mustn't pass for that code's.
-    pub fn take_files_of(&mut self, earlier: Self) {
+    fn take_files_of(&mut self, earlier: Self) {
         let is_lost = |code: &&Code| !self.revisions.iter().any(|known| known.is_same(code));
         let lost = earlier.revisions.iter().filter(is_lost);
         let lost_numbers: Vec<u32> = lost.map(|code| code.number).collect();
@@ -194,6 +252,39 @@ impl FetchedJob {
                 task.supersede();
             }
         }
+    }
+
+    /// Adds files, in an order that doesn't depend on how they were fetched.
+    pub fn add_files(&mut self, mut attempts: Vec<FetchedAttempt>, table: Option<FetchedFile>) {
+        attempts.append(&mut self.tasks);
+
+        // The sort is stable, so the first of equal attempts is the new one.
+        let key = |task: &FetchedAttempt| (task.index, task.attempt, task.status, task.revision);
+        attempts.sort_by_key(key);
+        attempts.dedup_by(|later, first| {
+            let is_same = key(later) == key(first) && later.save == first.save;
+            if is_same {
+                first.files.append(&mut later.files);
+            }
+            is_same
+        });
+
+        for task in &mut attempts {
+            task.files.sort_by(|one, other| one.path.cmp(&other.path));
+        }
+        self.tasks = attempts;
+        if table.is_some() {
+            self.table = table;
+        }
+    }
+
+    /// `job 42 (staffing)`
+    pub fn title(&self) -> String {
+        format!("job {} ({})", self.job_id, self.name)
+    }
+
+    pub fn has_files(&self) -> bool {
+        self.files().next().is_some()
     }
 
     /// All files of the job.
@@ -255,8 +346,32 @@ impl Code {
 }
 
 impl FetchedFile {
-    /// Whether there is a regular file at this path, with the content that the fetch wrote.
+    /// A file whose whole content `hasher` has seen.
+    pub fn new(path: &str, hasher: &blake3::Hasher) -> Self {
+        Self {
+            path: path.to_owned(),
+            size: hasher.count(),
+            blake3: hasher.finalize().to_hex().to_string(),
+            overwritten: false,
+            etag: None,
+            link: None,
+        }
+    }
+
+    /// A symbolic link.
+    pub fn link(path: &str, target: &str) -> Self {
+        Self {
+            link: Some(target.to_owned()),
+            ..Self::new(path, blake3::Hasher::new().update(target.as_bytes()))
+        }
+    }
+
+    /// Whether the file or link at this path is as the fetch wrote it.
     pub fn is_unchanged_at(&self, path: &Path) -> bool {
+        if let Some(target) = &self.link {
+            return fs::read_link(path).is_ok_and(|found| found.as_os_str() == target.as_str());
+        }
+
         let has_size = fs::symlink_metadata(path)
             .is_ok_and(|found| found.is_file() && found.len() == self.size);
         if !has_size {
@@ -266,32 +381,5 @@ impl FetchedFile {
         let mut hasher = blake3::Hasher::new();
         let read = File::open(path).and_then(|file| hasher.update_reader(file).map(drop));
         read.is_ok() && hasher.finalize().to_hex().as_str() == self.blake3
-    }
-}
-
-impl<'a> NewFile<'a> {
-    /// Begins a file, and creates its directory.
-    pub fn create(path: &'a Path, is_executable: bool) -> Result<Self, Failure> {
-        Ok(Self {
-            partial: PartialFile::create(path, is_executable)?,
-            hasher: blake3::Hasher::new(),
-        })
-    }
-
-    /// Adds bytes.
-    pub fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.hasher.update(bytes);
-        self.partial.append(bytes)
-    }
-
-    /// Makes the file appear. `name` is its path below the fetched directory.
-    pub fn finish(self, name: &str) -> Result<FetchedFile, Failure> {
-        self.partial.finish()?;
-        Ok(FetchedFile {
-            path: name.to_owned(),
-            size: self.hasher.count(),
-            blake3: self.hasher.finalize().to_hex().to_string(),
-            overwritten: false,
-        })
     }
 }

@@ -8,25 +8,25 @@ use cli_base::{
         s3::{self, Location, Store},
     },
     failure::Failure,
+    view::text,
 };
 use millgrid_aws::objects::{self, EXECUTABLE};
 use millgrid_http::{StatusCode, presigned::PresignedClient};
-use proto::v1::{ListResultsRequest, ResultFile};
+use proto::v1::ResultFile;
 use tokio::sync::OnceCell;
 
 use super::{
-    directory::Place,
-    record::{FetchedFile, NewFile},
+    selection::Listing,
+    staging::{Partial, Staged, Staging, blocking},
 };
 
-/// Further tries of one file, with a pause that doubles from [`FIRST_PAUSE`]: half a minute in all.
+/// Further tries of one file without progress, with a pause that doubles from [`FIRST_PAUSE`]: half a minute in all.
 const RETRIES: u32 = 7;
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const NOT_FOUND_EXIT_CODE: u8 = 3;
 
 /// The outcome of a download.
 pub(super) enum Transfer {
-    Done(FetchedFile),
+    Done(Staged),
     Missing,
     /// The object isn't the one that was published any more. Nothing was written.
     Overwritten,
@@ -36,7 +36,8 @@ pub(super) enum Transfer {
 
 /// The ways to the files of one page.
 pub(super) struct Transfers<'a> {
-    request: &'a ListResultsRequest,
+    listing: Listing,
+    staging: &'a Staging,
     context: &'a Context,
     client: Option<PresignedClient>,
     /// A caller without AWS credentials never gets as far as looking for some.
@@ -55,6 +56,14 @@ struct Source<'f> {
     etag: &'f str,
 }
 
+/// The file that a download writes.
+struct Target<'f> {
+    place: &'f str,
+    /// The ETag under which the content was published. Empty: it isn't known, so the download can't be continued.
+    version: &'f str,
+    partial: Partial,
+}
+
 /// A failure of one try.
 enum TryError {
     /// The failure may pass.
@@ -69,11 +78,12 @@ impl From<Failure> for TryError {
 }
 
 impl<'a> Transfers<'a> {
-    /// Makes no request yet. `files` are the answer to `request`.
+    /// Makes no request yet. `files` are of this `listing`.
     pub fn new(
-        request: &'a ListResultsRequest,
+        listing: Listing,
         files: &[ResultFile],
         requester_pays: bool,
+        staging: &'a Staging,
         context: &'a Context,
     ) -> Result<Self, Failure> {
         let mut links = files
@@ -92,7 +102,8 @@ impl<'a> Transfers<'a> {
             .map(|location| location.bucket);
 
         Ok(Self {
-            request,
+            listing,
+            staging,
             context,
             client,
             store: OnceCell::new(),
@@ -100,47 +111,84 @@ impl<'a> Transfers<'a> {
         })
     }
 
-    /// Downloads a file as it was published, from its copy if need be.
+    /// Downloads a file as it was published, from its copy if its page `has_copies`.
     ///
     /// A result that was overwritten and has no copy gets the newer content, and is marked. With `--revision` it is left out.
-    pub async fn fetch(&self, file: &ResultFile, place: &Place) -> Result<Transfer, Failure> {
+    pub async fn fetch(
+        &self,
+        file: &ResultFile,
+        place: &str,
+        has_copies: bool,
+    ) -> Result<Transfer, Failure> {
+        let mut target = self.target(file, place, &file.etag).await?;
+        let published = Source {
+            url: &file.url,
+            download_url: &file.download_url,
+            etag: &file.etag,
+        };
+        let outcome = self.get(published, &mut target).await?;
+
+        match (self.listing, &outcome) {
+            (Listing::Failed | Listing::Checkpoints, Transfer::Overwritten) => {
+                self.get_present(file, place).await
+            }
+            (Listing::Revision(_), Transfer::Overwritten | Transfer::Missing) => {
+                self.get_copy(file, &mut target).await
+            }
+            (Listing::Results, Transfer::Overwritten) if has_copies => {
+                let copied = self.get_copy(file, &mut target).await?;
+                if !matches!(copied, Transfer::Missing) {
+                    return Ok(copied);
+                }
+
+                let mut newer = self.get_present(file, place).await?;
+                if let Transfer::Done(staged) = &mut newer {
+                    staged.file.overwritten = true;
+                }
+                Ok(newer)
+            }
+            _ => Ok(outcome),
+        }
+    }
+
+    /// Opens the download of one version of a file, with the bytes that earlier fetches have got.
+    async fn target<'f>(
+        &self,
+        file: &ResultFile,
+        place: &'f str,
+        version: &'f str,
+    ) -> Result<Target<'f>, Failure> {
+        // The last byte is always asked for, because the answer also tells whether the file is executable.
+        let kept_bytes = if version.is_empty() {
+            0
+        } else {
+            file.size.saturating_sub(1)
+        };
+        let path = self.staging.download(place, &file.url, version);
+
+        Ok(Target {
+            place,
+            version,
+            partial: blocking(move || Partial::open(path, kept_bytes)).await?,
+        })
+    }
+
+    /// Downloads whatever the object holds now.
+    async fn get_present(&self, file: &ResultFile, place: &str) -> Result<Transfer, Failure> {
         let present = Source {
             url: &file.url,
             download_url: &file.download_url,
             etag: "",
         };
-        if self.request.failed {
-            return self.get(present, place).await;
-        }
-
-        let published = Source {
-            etag: &file.etag,
-            ..present
-        };
-        let is_of_revision = self.request.revision.is_some();
-        let outcome = match self.get(published, place).await {
-            Ok(Transfer::Overwritten) if self.request.copies => Transfer::Overwritten,
-            Ok(Transfer::Missing) if is_of_revision => Transfer::Missing,
-            Err(failure) if is_of_revision && failure.exit_code() == NOT_FOUND_EXIT_CODE => {
-                Transfer::Missing
-            }
-            other => return other,
-        };
-
-        match self.get_copy(file, place).await? {
-            Transfer::Missing | Transfer::Overwritten if is_of_revision => return Ok(outcome),
-            Transfer::Missing | Transfer::Overwritten => {}
-            copied => return Ok(copied),
-        }
-
-        let mut newer = self.get(present, place).await?;
-        if let Transfer::Done(written) = &mut newer {
-            written.overwritten = true;
-        }
-        Ok(newer)
+        let mut target = self.target(file, place, "").await?;
+        self.get(present, &mut target).await
     }
 
-    async fn get_copy(&self, file: &ResultFile, place: &Place) -> Result<Transfer, Failure> {
+    async fn get_copy(
+        &self,
+        file: &ResultFile,
+        target: &mut Target<'_>,
+    ) -> Result<Transfer, Failure> {
         if file.copy_url.is_empty() {
             return Ok(Transfer::Missing);
         }
@@ -150,33 +198,38 @@ impl<'a> Transfers<'a> {
             download_url: &file.copy_download_url,
             etag: "",
         };
-        match self.get(copy, place).await {
+        match self.get(copy, target).await {
             // The caller's own credentials needn't reach the copy.
             Err(failure) if failure.is_refusal() => Ok(Transfer::Missing),
             other => other,
         }
     }
 
-    async fn get(&self, source: Source<'_>, place: &Place) -> Result<Transfer, Failure> {
+    async fn get(&self, source: Source<'_>, target: &mut Target<'_>) -> Result<Transfer, Failure> {
         let client = self.client.as_ref();
         let Some(client) = client.filter(|_| !source.download_url.is_empty()) else {
-            return self.get_with_credentials(source, place).await;
+            return Box::pin(self.get_with_credentials(source, target)).await;
         };
 
         let mut retries = 0;
+        let mut most_bytes = target.offset();
         loop {
-            match get_by_link(client, source, place).await {
+            let why = match get_by_link(client, source, target).await {
                 Ok(transfer) => return Ok(transfer),
                 Err(TryError::Final(failure)) => return Err(failure),
-                Err(TryError::Broken(why)) if retries == RETRIES => {
-                    let hint = "downloads come straight from the grid's S3 endpoint; check that this machine can reach it";
-                    let message = format!("can't download `{}`: {why}", place.name);
-                    return Err(Failure::unavailable(message).hint(hint));
-                }
-                Err(TryError::Broken(_)) => {
-                    tokio::time::sleep(FIRST_PAUSE * 2_u32.pow(retries)).await
-                }
+                Err(TryError::Broken(why)) => why,
+            };
+
+            if target.offset() > most_bytes {
+                most_bytes = target.offset();
+                retries = 0;
             }
+            if retries == RETRIES {
+                let hint = "downloads come straight from the grid's S3 endpoint; check that this machine can reach it, and fetch again to continue";
+                let message = format!("can't download `{}`: {why}", target.place);
+                return Err(Failure::unavailable(message).hint(hint));
+            }
+            tokio::time::sleep(FIRST_PAUSE * 2_u32.pow(retries)).await;
             retries += 1;
         }
     }
@@ -184,28 +237,45 @@ impl<'a> Transfers<'a> {
     async fn get_with_credentials(
         &self,
         source: Source<'_>,
-        place: &Place,
+        target: &mut Target<'_>,
     ) -> Result<Transfer, Failure> {
         let store = self
             .store
             .get_or_init(async || self.context.s3().await.paying_for(self.paid.clone()))
             .await;
         let from = location(source.url)?;
-        let mut object = store.open(&from).await?;
+
+        let mut opened = store.open_at(&from, target.offset()).await;
+        let is_usable = match &opened {
+            Ok(Some(rest)) => target.continues_with(source, rest.content_range(), rest.e_tag()),
+            Ok(None) => true,
+            // The object may have been replaced by a shorter one.
+            Err(_) => false,
+        };
+        let is_continued = target.offset() > 0 && is_usable;
+        if target.offset() > 0 && !is_usable {
+            opened = store.open_at(&from, 0).await;
+        }
+
+        let Some(mut object) = opened? else {
+            return Ok(Transfer::Missing);
+        };
         if !source.accepts(object.e_tag()) {
             return Ok(Transfer::Overwritten);
         }
+        if !is_continued {
+            target.partial.restart()?;
+        }
 
-        let mut file = NewFile::create(&place.path, objects::is_executable(object.metadata()))?;
         while let Some(piece) = object
             .body
             .try_next()
             .await
             .map_err(|error| s3::broken_off(&from, &error))?
         {
-            file.append(&piece)?;
+            target.partial.append(&piece)?;
         }
-        file.finish(&place.name).map(Transfer::Done)
+        target.finish(objects::is_executable(object.metadata()))
     }
 }
 
@@ -216,6 +286,30 @@ impl Source<'_> {
     }
 }
 
+impl Target<'_> {
+    /// The first byte to ask for.
+    fn offset(&self) -> u64 {
+        if self.version.is_empty() {
+            0
+        } else {
+            self.partial.size()
+        }
+    }
+
+    /// Whether an answer with these headers is the rest of this file. A copy never changes, so it needs no ETag.
+    fn continues_with(&self, source: Source<'_>, range: Option<&str>, etag: Option<&str>) -> bool {
+        let start = format!("bytes {}-", self.offset());
+        let is_same_version = source.etag.is_empty() || (etag.is_some() && source.accepts(etag));
+        is_same_version && range.is_some_and(|range| range.starts_with(&start))
+    }
+
+    fn finish(&self, is_executable: bool) -> Result<Transfer, Failure> {
+        let mut staged = self.partial.finish(self.place, is_executable)?;
+        staged.file.etag = text(self.version.trim_matches('"'));
+        Ok(Transfer::Done(staged))
+    }
+}
+
 fn location(url: &str) -> Result<Location, Failure> {
     Location::parse(url)?.ok_or_else(|| Failure::local(format!("`{url}` is not on S3")))
 }
@@ -223,30 +317,36 @@ fn location(url: &str) -> Result<Location, Failure> {
 async fn get_by_link(
     client: &PresignedClient,
     source: Source<'_>,
-    place: &Place,
+    target: &mut Target<'_>,
 ) -> Result<Transfer, TryError> {
-    let answer = client.get(source.download_url).await;
+    let answer = client.get(source.download_url, target.offset()).await;
     let mut download = answer.map_err(|failure| TryError::Broken(failure.to_string()))?;
-    match download.status() {
-        StatusCode::OK => {}
+    let status = download.status();
+    let etag = download.header("etag");
+    let unusable = || TryError::Broken(format!("{} answers {status}", client.host()));
+
+    match status {
+        StatusCode::OK | StatusCode::PARTIAL_CONTENT if !source.accepts(etag) => {
+            return Ok(Transfer::Overwritten);
+        }
+        StatusCode::OK => target.partial.restart()?,
+        StatusCode::PARTIAL_CONTENT
+            if target.continues_with(source, download.header("content-range"), etag) => {}
+        StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE => {
+            target.partial.restart()?;
+            return Err(unusable());
+        }
         StatusCode::NOT_FOUND => return Ok(Transfer::Missing),
         // S3 answers 400 to an expired token.
         StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN => return Ok(Transfer::Denied),
-        status => {
-            let why = format!("{} answers {status}", client.host());
-            return Err(TryError::Broken(why));
-        }
-    }
-    if !source.accepts(download.header("etag")) {
-        return Ok(Transfer::Overwritten);
+        _ => return Err(unusable()),
     }
 
     let is_executable = download.header(&format!("x-amz-meta-{EXECUTABLE}")) == Some("true");
-    let mut file = NewFile::create(&place.path, is_executable)?;
     loop {
         match download.piece().await {
-            Ok(Some(piece)) => file.append(&piece)?,
-            Ok(None) => return Ok(Transfer::Done(file.finish(&place.name)?)),
+            Ok(Some(piece)) => target.partial.append(&piece)?,
+            Ok(None) => return Ok(target.finish(is_executable)?),
             Err(failure) => return Err(TryError::Broken(failure.to_string())),
         }
     }

@@ -2,7 +2,13 @@ use std::os::unix::fs::symlink;
 
 use proto::v1::{Job, Revision};
 
-use super::{record::NewFile, *};
+use super::*;
+use crate::commands::job::fetch::{
+    fetched::{Arrival, Content, TaskResult},
+    record::{FetchedAttempt, Status},
+    selection::Listing,
+    staging::Partial,
+};
 
 /// A fetch of one attempt of each of a job's tasks. A file's name begins with its task's index.
 struct Fetch {
@@ -30,22 +36,39 @@ const SECOND: Fetch = Fetch {
 impl Fetch {
     /// Returns the remarks, one on each line.
     fn run(&self, to: &Path) -> String {
-        let directory = Directory::open(to, self.replaces);
+        let selection = Selection::default();
+        let directory = Directory::open(to, self.entry(), &selection, self.replaces).unwrap();
         let mut fetched = Fetched {
+            arrivals: self.download(&directory),
             missing: self.missing.iter().map(ToString::to_string).collect(),
             is_finished: true,
             ..Fetched::default()
         };
 
+        let mut remarks = Vec::new();
+        directory.settle(&mut fetched, &mut remarks).unwrap();
+        remarks.join("\n")
+    }
+
+    fn entry(&self) -> FetchedJob {
+        let job = Job {
+            id: self.job,
+            name: "fit".to_owned(),
+            ..Job::default()
+        };
+        FetchedJob::new(&job, None)
+    }
+
+    fn download(&self, directory: &Directory<'_>) -> Vec<Arrival> {
+        let mut arrivals = Vec::new();
         for name in self.names {
             let place = directory.place(name).unwrap();
-            directory.make_way(&place);
-            let mut file = NewFile::create(&place.path, false).unwrap();
+            let mut file = Partial::open(directory.staging.scratch(&place), 0).unwrap();
             file.append(format!("job {}", self.job).as_bytes()).unwrap();
+            let staged = file.finish(&place, false).unwrap();
 
-            let index = name[..1].parse().unwrap_or_default();
             let attempt = FetchedAttempt {
-                index,
+                index: name[..1].parse().unwrap_or_default(),
                 attempt: self.attempt,
                 revision: Some(0),
                 parameters: None,
@@ -53,19 +76,16 @@ impl Fetch {
                 out_of_date: false,
                 reused_from: None,
                 resumed: false,
-                files: vec![file.finish(&place.name).unwrap()],
+                save: None,
+                files: vec![staged.file],
             };
-            fetched.attempts.insert((index, self.attempt), attempt);
+            arrivals.push(Arrival {
+                place,
+                staged: staged.path,
+                content: Content::Attempt(attempt),
+            });
         }
-
-        let job = Job {
-            id: self.job,
-            name: "fit".to_owned(),
-            ..Job::default()
-        };
-        let request = ListResultsRequest::default();
-        let remarks = directory.settle(FetchedJob::new(&job, None), &request, &fetched);
-        remarks.unwrap().join("\n")
+        arrivals
     }
 }
 
@@ -133,21 +153,19 @@ fn the_result_of_a_task_that_has_failed_since_is_marked() {
 fn statuses_after(
     to: &Path,
     revisions: Vec<Revision>,
-    fetched: &Fetched,
+    fetched: &mut Fetched,
 ) -> Vec<(Option<u32>, Status)> {
     let job = Job {
         id: 1,
         revisions,
         ..Job::default()
     };
-    let request = ListResultsRequest {
-        failed: true,
-        ..ListResultsRequest::default()
+    let selection = Selection {
+        listing: Listing::Failed,
+        ..Selection::default()
     };
-    let directory = Directory::open(to, false);
-    directory
-        .settle(FetchedJob::new(&job, None), &request, fetched)
-        .unwrap();
+    let directory = Directory::open(to, FetchedJob::new(&job, None), &selection, false).unwrap();
+    directory.settle(fetched, &mut Vec::new()).unwrap();
 
     let record = Record::read(to).unwrap().unwrap();
     let tasks = record.jobs[0].tasks.iter();
@@ -163,13 +181,13 @@ fn a_fetch_also_marks_the_results_that_it_did_not_ask_for() {
         revision: 0,
         is_out_of_date: false,
     };
-    let fetched = Fetched {
+    let mut fetched = Fetched {
         results: [(0, Some(result(1))), (1, Some(result(2))), (2, None)].into(),
         is_finished: true,
         ..Fetched::default()
     };
 
-    let found = statuses_after(to.path(), vec![Revision::default()], &fetched);
+    let found = statuses_after(to.path(), vec![Revision::default()], &mut fetched);
     let expected = [Status::Current, Status::Superseded, Status::Superseded];
     assert_eq!(found, expected.map(|status| (Some(0), status)));
 
@@ -178,7 +196,7 @@ fn a_fetch_also_marks_the_results_that_it_did_not_ask_for() {
         project_hash: vec![1].into(),
         ..Revision::default()
     };
-    let found = statuses_after(to.path(), vec![other_code], &fetched);
+    let found = statuses_after(to.path(), vec![other_code], &mut fetched);
     assert_eq!(found, [(None, Status::Superseded); 3]);
 }
 
@@ -251,4 +269,74 @@ fn no_output_takes_the_place_of_a_record_and_a_damaged_one_deletes_nothing() {
 
     assert!(remarks.contains("can't read"), "{remarks}");
     assert_eq!(files(to.path()), format!("0/a {renamed}"));
+    assert!(
+        to.path()
+            .join(".millgrid-kept/1")
+            .join(record::NAME)
+            .exists()
+    );
+}
+
+#[test]
+fn files_links_and_directories_of_the_user_are_kept_and_never_moved_again() {
+    let to = tempfile::tempdir().unwrap();
+    let path = |name: &str| to.path().join(name);
+    FIRST.run(to.path());
+
+    fs::write(path("0/a"), "edited").unwrap();
+    fs::remove_file(path("1/a")).unwrap();
+    symlink("../0/a", path("1/a")).unwrap();
+    fs::remove_dir_all(path("2/deep")).unwrap();
+    fs::write(path("2/deep"), "a file").unwrap();
+    let remarks = FIRST.run(to.path());
+    assert!(remarks.contains(".millgrid-kept/1/0/a`"), "{remarks}");
+
+    fs::remove_file(path("0/a")).unwrap();
+    fs::create_dir(path("0/a")).unwrap();
+    fs::write(path("0/a/notes"), "notes").unwrap();
+    let into_the_copies = Fetch {
+        names: &["0/a", ".millgrid-kept/1/0/a"],
+        replaces: true,
+        ..SECOND
+    };
+    into_the_copies.run(to.path());
+
+    assert_eq!(
+        files(&path(".millgrid-kept")),
+        "1/0/a 1/1/a 1/2/deep 2/0/a/notes"
+    );
+    assert_eq!(
+        fs::read_to_string(path(".millgrid-kept/1/0/a")).unwrap(),
+        "edited"
+    );
+    assert_eq!(fs::read_to_string(path("0/a")).unwrap(), "job 2");
+}
+
+#[test]
+fn the_files_of_a_fetch_that_was_killed_between_two_moves_are_recognized() {
+    let to = tempfile::tempdir().unwrap();
+    FIRST.run(to.path());
+    let killed = Fetch {
+        names: &["0/a", "1/a"],
+        ..SECOND
+    };
+
+    let selection = Selection::default();
+    let directory = Directory::open(to.path(), killed.entry(), &selection, false).unwrap();
+    let arrivals = killed.download(&directory);
+    let mut record = Record::read(to.path()).unwrap().unwrap();
+    record.suspend(|file| killed.names.contains(&file.path.as_str()));
+    record
+        .pending
+        .push(Arrival::entry(&killed.entry(), &arrivals));
+    directory.write(&record).unwrap();
+    fs::rename(&arrivals[0].staged, to.path().join("0/a")).unwrap();
+    drop(directory);
+
+    let third = Fetch { job: 3, ..FIRST };
+    let remarks = third.run(to.path());
+
+    assert!(remarks.contains("overwrote 2 files of job 1"), "{remarks}");
+    assert!(remarks.contains("overwrote 1 file of job 2"), "{remarks}");
+    assert!(!to.path().join(FETCH_KEPT).exists());
 }
