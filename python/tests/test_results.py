@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -138,6 +139,34 @@ def test_a_retry_supersedes_results_and_puts_their_readers_out_of_date(
 
     assert step.retry(env={"V": "broken"}).wait(60).state == "failed"
     assert f"`retry(unfinished=True).wait()` on job {step.id}" in str(merged.explain().out_of_date)
+
+
+@pytest.mark.usefixtures("without_boto3")
+def test_both_clients_show_retried_values_keep_edits_and_warn_alike(
+    client: millgrid.DevClient, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    command = ["sh", "-c", "echo $LR | tee n > ckpt/state; ln -sf state ckpt/latest; test $LR != 9"]
+    job = client.submit(command, sweep={"lr": [1, 2, 9]}, env={"LR": "{lr}"}, outputs=["n"], checkpoint="ckpt")
+    job.wait(60).fetch(tmp_path / "cli")
+    fetch_with_cli(client, job, tmp_path / "ours")
+    job.retry(1, env={"LR": "0.3"}).wait(60)
+    for name in ("ours", "cli"):
+        (tmp_path / name / "0/n").write_text("mine")
+
+    for options in ([], ["--checkpoint"]):
+        caplog.clear()
+        job.fetch(tmp_path / "ours", checkpoint=bool(options))
+        said = fetch_with_cli(client, job, tmp_path / "cli", *options)
+
+        kind = re.compile(r"\[([a-z-]+)\]$", re.MULTILINE)
+        assert set(kind.findall(said)) == set(kind.findall(caplog.text))
+        assert (tmp_path / "ours" / RECORD).read_text() == (tmp_path / "cli" / RECORD).read_text()
+        assert tree(tmp_path / "ours") == tree(tmp_path / "cli")
+
+    found = tree(tmp_path / "ours")
+    assert found["tasks.csv"] == "directory,state,row.lr\n0,succeeded,1\n1,succeeded,0.3\n2,failed,9\n"
+    assert found[".millgrid-kept/1/0/n"] == "mine"
+    assert found["2/ckpt/latest"] == "9\n"
 
 
 def test_a_running_dependent_refuses_the_whole_retry(client: millgrid.DevClient) -> None:

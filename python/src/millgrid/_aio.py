@@ -92,9 +92,14 @@ class AsyncJob:
         failed: bool = False,
         revision: int | None = None,
         replace: bool = False,
+        checkpoint: bool = False,
+        strict: bool = False,
     ) -> list[Path]:
         """Downloads the job's outputs, or the files that its failed attempts left; see `Job.fetch`."""
-        return await asyncio.to_thread(self.sync.fetch, to, indexes, failed=failed, revision=revision, replace=replace)
+        return await asyncio.to_thread(
+            self.sync.fetch, to, indexes, failed=failed, revision=revision, replace=replace, checkpoint=checkpoint,
+            strict=strict,
+        )
 
     async def clean(self) -> int:
         """Deletes an ended job's files from the grid's place. Returns their size in bytes."""

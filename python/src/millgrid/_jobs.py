@@ -159,30 +159,36 @@ class Job:
         failed: bool = False,
         revision: int | None = None,
         replace: bool = False,
+        checkpoint: bool = False,
+        strict: bool = False,
     ) -> list[Path]:
         """Downloads the outputs that the job's tasks have published so far, and records where they came from in
-        `.millgrid-fetch.json`, as `millgrid fetch` does.
+        `.millgrid-fetch.json`, as `millgrid fetch` does. It downloads only what is missing or changed, and continues
+        an interrupted fetch.
 
         It logs warnings about missing and out-of-date results, and about those of other jobs and attempts in the
         directory. Outputs in the grid's place need only your login. Others need `millgrid[s3]` and AWS credentials.
 
         Args:
-            to: A directory, in which files of the same names are replaced. An array has a directory for each index,
-                and a sweep also `tasks.csv` with their parameters.
+            to: A directory. Your own files that are in the way move to `.millgrid-kept/` in it. An array has a directory
+                for each index, and a sweep also `tasks.csv` with their parameters.
             indexes: `7`, `"0-9,12"` or a range; all by default.
             failed: The files that failed and cancelled attempts left instead, each below `attempt-N/`. They are kept
                 for a day.
             revision: The results of this revision instead, even if a retry has superseded them; 0 is the job as it
                 was submitted.
             replace: Delete the files that earlier fetches wrote into the directory, except those that you have changed.
+            checkpoint: Each task's last saved checkpoint instead, even while it runs.
+            strict: Raise if results are left out, for example because a task has failed or not finished.
         Returns:
-            The paths of the downloaded files.
+            The paths of the files, including those that were up to date.
         Raises:
-            NotFound: A file has expired or was deleted. The others were downloaded.
+            NotFound: A file has expired or was deleted, and the others were downloaded; or there is no checkpoint.
+            Conflict: With `strict`, results were left out. The others were downloaded.
             StorageError: A download failed.
         """
-        selection = Selection(_selection(indexes), failed=failed, revision=revision)
-        return fetch(JobFiles(self._client, self._get(), selection), to, replace=replace)
+        selection = Selection(_selection(indexes), failed=failed, revision=revision, checkpoint=checkpoint)
+        return fetch(JobFiles(self._client, self._get(), selection), to, replace=replace, strict=strict)
 
     # Following the job
 

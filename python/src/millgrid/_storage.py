@@ -123,12 +123,12 @@ class Storage:
         except Exception as error:
             raise _failure("read", url, error) from error
 
-    def download(self, url: str, receive: Callable[[Mapping[str, str], Any], T]) -> T:
-        """Gives `receive` an object's HTTP headers by lower-case name, and its bytes as a stream."""
+    def download(self, url: str, receive: Callable[[Mapping[str, str], Any], T], offset: int = 0) -> T:
+        """Gives `receive` an object's HTTP headers by lower-case name, and its bytes from `offset` on as a stream."""
         bucket, key = _split(url)
         s3 = self.client()
         try:
-            got = s3.get_object(Bucket=bucket, Key=key)
+            got = s3.get_object(Bucket=bucket, Key=key, **({"Range": f"bytes={offset}-"} if offset else {}))
             with contextlib.closing(got["Body"]) as body:
                 return receive(got["ResponseMetadata"]["HTTPHeaders"], body)
         except Exception as error:

@@ -3,59 +3,73 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
 from pathlib import Path
 
 from .. import _out_of_date
-from .._errors import MillgridError, NotFound
+from .._errors import Conflict, MillgridError, NotFound
+from .._grammar import refuse
 from .._grid import Grid
-from .._notice import logger
 from .._text import counted, one_line
+from .._warnings import Kind
 from .._wire import GET_MEMBER, cluster
 from . import notes, table
-from .directory import Directory, Fetched
-from .download import Downloader, present_results
+from .checkpoint import CheckpointDownloader
+from .directory import Directory
+from .download import Downloader
+from .entries import Entries, present_results
+from .fetched import Fetched
 from .listing import JobFiles
 from .record import FetchedJob
 
 
-def fetch(files: JobFiles, to: str | os.PathLike[str], *, replace: bool) -> list[Path]:
+def fetch(files: JobFiles, to: str | os.PathLike[str], *, replace: bool, strict: bool = False) -> list[Path]:
     """Downloads the files, and records those that were written, even after an error or Ctrl-C. Returns their paths."""
-    directory = Directory(Path(to).expanduser(), replaces=replace)
-    if directory.lacks_record and table.is_in(directory.path):
-        effect = "its files are neither named nor deleted"
-        _warn([f"`{directory.path}` holds an earlier fetch that left no record, so {effect}"])
+    if replace and files.selection.checkpoint:
+        raise refuse("replace", "a checkpoint replaces only the task's earlier one", "give `replace` or `checkpoint`")
 
     entry = FetchedJob.of(files.job, _cluster_id(files.client._grid))
+    directory = Directory(Path(to).expanduser(), entry, files.selection, replaces=replace)
     fetched = Fetched()
     try:
-        _download(files, directory, fetched, directory.earlier_entry(entry))
-        places = fetched.places()
+        left_out = _download(files, directory, fetched)
     finally:
-        _warn(directory.settle(entry, files.selection, fetched))
+        directory.settle(fetched)
 
     if fetched.missing:
         raise _not_found(files, fetched, replace=replace)
-    return [directory.path / place for place in places]
+    if files.selection.checkpoint and not fetched.listed:
+        hint = "a checkpoint is kept from the first save until its task succeeds, or its job is removed or archived"
+        raise NotFound(f"job {files.job.id} has no such checkpoint", hint=hint, reason="NOT_FOUND")
+    if strict:
+        _check_complete(files.job.id, fetched, left_out)
+    return [directory.path / place for place in fetched.places()]
 
 
-def _download(files: JobFiles, directory: Directory, fetched: Fetched, earlier: FetchedJob | None) -> None:
-    """Downloads the files and the table of rows. `earlier` has the job's files that the directory holds already."""
+def _download(files: JobFiles, directory: Directory, fetched: Fetched) -> int:
+    """Downloads the files and the table of rows. Returns the number of selected tasks that are left out."""
     grid, job, selection = files.client._grid, files.job, files.selection
+    if directory.lacks_record and table.is_in(directory.path):
+        effect = "its files are neither named nor deleted"
+        Kind.NO_RECORD.log(f"`{directory.path}` holds an earlier fetch that left no record, so {effect}")
+
     out_of_date = _out_of_date.of(grid, job, selection.call_index)
+    earlier = directory.earlier_entry()
     if earlier is not None:
         of_whole_job = out_of_date if selection.call_index is None else _out_of_date.of(grid, job)
         fetched.results = present_results(grid, earlier, of_whole_job)
-    Downloader(files, directory, out_of_date, fetched).run()
+
+    downloader = CheckpointDownloader if selection.checkpoint else Downloader
+    downloader(files, directory, Entries(files, directory, out_of_date), fetched).run()
 
     # The table of an earlier fetch may show tasks as succeeded that have failed since.
     has_table = job.spec.array.HasField("rows") and selection.call_index is None
     if has_table and (fetched.attempts or earlier is not None):
-        fetched.table = table.write(grid, job.id, directory.path)
+        fetched.arrivals.append(table.write(grid, job, directory, fetched))
 
-    _warn(notes.of(files, fetched))
-    if out_of_date is not None and not selection.failed:
-        _warn([f"job {job.id}: {out_of_date}"])
+    left_out = notes.tell(files, fetched)
+    if out_of_date is not None and not selection.failed and not selection.checkpoint:
+        Kind.OUT_OF_DATE.log(f"job {job.id}: {out_of_date}")
+    return left_out
 
 
 def _cluster_id(grid: Grid) -> str | None:
@@ -63,6 +77,17 @@ def _cluster_id(grid: Grid) -> str | None:
         return grid.call(GET_MEMBER, cluster.GetMemberRequest()).cluster_id
     except MillgridError:  # A task may fetch, but not ask this.
         return None
+
+
+def _check_complete(job_id: int, fetched: Fetched, left_out: int) -> None:
+    if left_out:
+        hint = "`job.tasks()` lists their states; wait for them or retry them, and fetch again"
+        problem = f"the fetch of job {job_id} has left out {counted(left_out, 'task')}"
+        raise Conflict(problem, hint=hint, reason="CONFLICT")
+
+    if overwritten := sum(file.overwritten for file in fetched.files()):
+        problem = f"something else has overwritten {counted(overwritten, 'file')} of job {job_id} on S3"
+        raise Conflict(problem, hint="run the tasks again", reason="CONFLICT")
 
 
 def _not_found(files: JobFiles, fetched: Fetched, *, replace: bool) -> NotFound:
@@ -76,8 +101,3 @@ def _not_found(files: JobFiles, fetched: Fetched, *, replace: bool) -> NotFound:
     if replace:
         hint += "; the files of earlier fetches were not deleted"
     return NotFound(message, hint=hint, reason="NO_SUCH_KEY")
-
-
-def _warn(remarks: Iterable[str]) -> None:
-    for remark in remarks:
-        logger.warning("millgrid: %s", one_line(remark))

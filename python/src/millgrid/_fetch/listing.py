@@ -11,7 +11,16 @@ from .. import _watch
 from .._errors import MillgridError
 from .._grammar import refuse
 from .._views import OutputObject
-from .._wire import CALLS_VARIABLE, LIST_OUTPUTS, LIST_RESULTS, RESULTS_RULES, REVISION_RULES, jobs, results
+from .._wire import (
+    CALLS_VARIABLE,
+    CHECKPOINT_RULES,
+    LIST_OUTPUTS,
+    LIST_RESULTS,
+    RESULTS_RULES,
+    REVISION_RULES,
+    jobs,
+    results,
+)
 
 if TYPE_CHECKING:
     from .._client import Client
@@ -34,8 +43,12 @@ class Selection:
     revision: int | None = None
     #: The task of the one call that is fetched. Its files get no directory of their own.
     call_index: int | None = None
+    #: The last saved checkpoints instead of results.
+    checkpoint: bool = False
 
     def __post_init__(self) -> None:
+        if self.checkpoint and (self.failed or self.revision is not None):
+            raise refuse("checkpoint", "a task has only its last checkpoint", "give it without `failed` and `revision`")
         if self.revision is None:
             return
         if type(self.revision) is not int or not 0 <= self.revision < 2**32:
@@ -62,6 +75,8 @@ class JobFiles:
             client._grid.require_rules("failed", RESULTS_RULES)
         if selection.revision is not None:
             client._grid.require_rules("revision", REVISION_RULES)
+        if selection.checkpoint:
+            client._grid.require_rules("checkpoint", CHECKPOINT_RULES)
 
         self.client = client
         self.job = job

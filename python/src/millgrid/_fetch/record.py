@@ -6,27 +6,36 @@ are those of its JSON, in their order.
 
 from __future__ import annotations
 
-import contextlib
 import os
-import secrets
 import stat
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field, is_dataclass
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, is_dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .. import _rows
-from .._wire import jobs
+from .._wire import checkpoints, jobs
+from . import paths
 
-#: The record's name in a fetched directory.
-NAME = ".millgrid-fetch.json"
+if TYPE_CHECKING:
+    from blake3 import blake3
+
 SCHEMA = "millgrid/fetch/v1"
 #: The largest record that is read: that of about three million files.
 MAX_RECORD_BYTES = 1 << 30
 PIECE_BYTES = 1 << 20
 
 #: The standing of an attempt's files, in the order in which a record lists equal attempts.
-STATUSES = CURRENT, SUPERSEDED, FAILED = "current", "superseded", "failed"
+STATUSES = CURRENT, SUPERSEDED, FAILED, CHECKPOINT = "current", "superseded", "failed", "checkpoint"
+#: The fields that are written only if they have a value.
+_RARE_FIELDS = ("pending", "save", "etag", "link")
+
+
+def new_hash(start: bytes = b"") -> blake3:
+    """A BLAKE3 hash to which bytes can be added."""
+    from blake3 import blake3  # `import millgrid` must work on a worker that lacks it.
+
+    return blake3(start)
 
 
 @dataclass
@@ -39,18 +48,34 @@ class FetchedFile:
     blake3: str
     #: Whether the object had been overwritten on S3, so that the content isn't the attempt's.
     overwritten: bool = False
+    #: The ETag under which the content was published.
+    etag: str | None = None
+    #: The target of a checkpoint's link. The size and the hash are those of this text.
+    link: str | None = None
+
+    @classmethod
+    def of_link(cls, path: str, target: str) -> FetchedFile:
+        """A symbolic link."""
+        return cls(path, len(target.encode()), new_hash(target.encode()).hexdigest(), link=target)
 
     @classmethod
     def parse(cls, found: Any) -> FetchedFile:
         """Reads an entry of a record."""
-        return cls(_text(found["path"]), _number(found["size"]), _text(found["blake3"]), _flag(found["overwritten"]))
+        return cls(
+            path=_text(found["path"]),
+            size=_number(found["size"]),
+            blake3=_text(found["blake3"]),
+            overwritten=_flag(found["overwritten"]),
+            etag=_optional(_text, found.get("etag")),
+            link=_optional(_text, found.get("link")),
+        )
 
     def is_unchanged_at(self, path: Path) -> bool:
-        """Whether there is a regular file at this path, with the content that the fetch wrote."""
-        from blake3 import blake3  # `import millgrid` must work on a worker that lacks it.
-
-        digest = blake3()
+        """Whether the file or link at this path is as the fetch wrote it."""
+        digest = new_hash()
         try:
+            if self.link is not None:
+                return os.readlink(path) == self.link
             found = path.lstat()
             if not stat.S_ISREG(found.st_mode) or found.st_size != self.size:
                 return False
@@ -62,6 +87,27 @@ class FetchedFile:
         return digest.hexdigest() == self.blake3
 
 
+@dataclass(frozen=True)
+class Save:
+    """The save that a checkpoint's files came from."""
+
+    time: str | None
+    etag: str
+    #: The number of files and links in the whole save.
+    file_count: int
+
+    @classmethod
+    def of(cls, saved: checkpoints.SavedCheckpoint, file_count: int) -> Save:
+        """Converts the protobuf message."""
+        return cls(_shortest(saved.save_time.ToJsonString()), saved.etag.strip('"'), file_count)
+
+    @classmethod
+    def parse(cls, found: Any) -> Save:
+        """Reads an entry of a record."""
+        etag = _text(found["etag"])
+        return cls(_optional(_time, found.get("time")), etag, _number(found["file_count"]))
+
+
 @dataclass
 class FetchedAttempt:
     """An attempt with files in the directory."""
@@ -69,7 +115,7 @@ class FetchedAttempt:
     index: int
     attempt: int
     revision: int | None
-    #: The task's row, as `_rows.parse` reads it.
+    #: The task's row with the values that the attempt ran with, as `_rows.parse` reads it.
     parameters: Any
     status: str
     out_of_date: bool
@@ -77,6 +123,7 @@ class FetchedAttempt:
     reused_from: int | None
     #: Whether the attempt may have continued from the checkpoint of an earlier one.
     resumed: bool
+    save: Save | None = None
     files: list[FetchedFile] = field(default_factory=list)
 
     @classmethod
@@ -93,8 +140,13 @@ class FetchedAttempt:
             out_of_date=_flag(found["out_of_date"]),
             reused_from=_optional(_number, found.get("reused_from")),
             resumed=_flag(found["resumed"]),
+            save=_optional(Save.parse, found.get("save")),
             files=[FetchedFile.parse(file) for file in found["files"]],
         )
+
+    def with_files(self, files: Iterable[FetchedFile]) -> FetchedAttempt:
+        """A copy of the entry with other files."""
+        return replace(self, files=list(files))
 
     def supersede(self) -> None:
         """Marks the files as no result any more, if they were one."""
@@ -175,7 +227,7 @@ class FetchedJob:
             job_id=_number(found["job_id"]),
             grid=_optional(_text, found.get("grid")),
             name=_text(found["name"]),
-            create_time=_optional(lambda time: _shortest(_text(time)), found.get("create_time")),
+            create_time=_optional(_time, found.get("create_time")),
             command=[_text(word) for word in found["command"]],
             revisions=[Code.parse(revision) for revision in found["revisions"]],
             table=_optional(FetchedFile.parse, found.get("table")),
@@ -185,6 +237,24 @@ class FetchedJob:
     def is_same_job(self, other: FetchedJob) -> bool:
         """Whether two entries are of one job. Another grid may have the same number, and a restore changes `grid`."""
         return self.job_id == other.job_id and self.create_time == other.create_time
+
+    def title(self) -> str:
+        """`job 42 (staffing)`"""
+        return f"job {self.job_id} ({self.name})"
+
+    def with_files(self, attempts: Iterable[FetchedAttempt], table: FetchedFile | None) -> FetchedJob:
+        """A copy of the entry with other files, in an order that doesn't depend on how they were fetched. Of equal
+        attempts, the first one's description stays."""
+        merged: dict[tuple[int, int, int, int, Save | None], FetchedAttempt] = {}
+        for task in attempts:
+            revision = -1 if task.revision is None else task.revision
+            key = (task.index, task.attempt, STATUSES.index(task.status), revision, task.save)
+            merged.setdefault(key, task.with_files([])).files += task.files
+
+        tasks = [merged[key] for key in sorted(merged, key=lambda key: key[:4])]
+        for task in tasks:
+            task.files.sort(key=lambda file: file.path)
+        return replace(self, tasks=tasks, table=table)
 
     def take_files_of(self, earlier: FetchedJob) -> None:
         """Takes over the files of an earlier entry of this job.
@@ -220,6 +290,8 @@ class Record:
 
     schema: str = SCHEMA
     jobs: list[FetchedJob] = field(default_factory=list)
+    #: The files that a fetch is adding or removing. Each is what its entry says only if it has the recorded hash.
+    pending: list[FetchedJob] = field(default_factory=list)
 
     @classmethod
     def read(cls, directory: Path) -> Record | None:
@@ -228,7 +300,7 @@ class Record:
         Raises:
             OSError, ValueError: The record is unreadable or damaged.
         """
-        path = directory / NAME
+        path = directory / paths.RECORD
         if not os.path.lexists(path):
             return None
 
@@ -242,48 +314,55 @@ class Record:
             found = _rows.parse(path.read_text(encoding="utf-8"))
             if found["schema"] != SCHEMA:
                 raise ValueError("it is of another release")
-            return cls(jobs=[FetchedJob.parse(job) for job in found["jobs"]])
+            pending = [FetchedJob.parse(job) for job in found.get("pending", [])]
+            return cls(jobs=[FetchedJob.parse(job) for job in found["jobs"]], pending=pending)
         except (KeyError, TypeError, RecursionError):
             raise ValueError("a field is missing or has the wrong type") from None
 
-    def write(self, directory: Path) -> None:
-        """Replaces a directory's record."""
+    def write(self, directory: Path, temporary: Path) -> None:
+        """Replaces a directory's record, by way of a `temporary` file."""
         # Half of a surrogate pair, which a row may have, becomes its JSON escape again.
-        write_file(directory, NAME, [_pretty(self, "").encode("utf-8", "backslashreplace"), b"\n"])
+        temporary.write_bytes(_pretty(self, "").encode("utf-8", "backslashreplace") + b"\n")
+        temporary.replace(directory / paths.RECORD)
+
+    def suspend(self, will_change: Callable[[FetchedFile], bool]) -> None:
+        """Moves the files that are about to change to the pending ones."""
+        for job in self.jobs:
+            if any(map(will_change, job.files())):
+                suspended = job.with_files(job.tasks, job.table)
+                suspended.retain_files(will_change)
+                self.pending.append(suspended)
+                job.retain_files(lambda file: not will_change(file))
+        self.jobs = [job for job in self.jobs if job.files()]
+
+    def adopt_pending(self) -> None:
+        """Declares that all pending files are there."""
+        for job in self.pending:
+            if job.files():
+                self.add(job)
+        self.pending = []
+
+    def add(self, job: FetchedJob) -> None:
+        """Adds a job's files to those that the record has of it, and takes its newer description."""
+        earlier = self.take_entry(job)
+        merged = job.with_files([*job.tasks, *earlier.tasks], job.table or earlier.table)
+
+        if merged.files():
+            self.jobs.append(merged)
+            self.jobs.sort(key=lambda one: one.job_id)
+
+    def take_entry(self, job: FetchedJob) -> FetchedJob:
+        """Takes a job's files out of the record. Returns them with the description of `job`."""
+        entry = job.with_files([], None)
+        if earlier := next(filter(job.is_same_job, self.jobs), None):
+            entry.take_files_of(earlier)
+            self.jobs = [other for other in self.jobs if other is not earlier]
+        return entry
 
 
 def files_of(attempts: Iterable[FetchedAttempt]) -> list[FetchedFile]:
     """The files of some attempts."""
     return [file for attempt in attempts for file in attempt.files]
-
-
-def write_file(directory: Path, name: str, pieces: Iterable[bytes], *, executable: bool = False) -> FetchedFile:
-    """Writes a file below a directory, which appears only once it is complete. Returns its entry for the record."""
-    from blake3 import blake3
-
-    digest = blake3()
-    with _replacing(directory / name) as partial, partial.open("xb") as file:
-        for piece in pieces:
-            digest.update(piece)
-            file.write(piece)
-        size = file.tell()
-
-        if executable:
-            mode = partial.stat().st_mode
-            partial.chmod(mode | (mode & 0o444) >> 2)
-    return FetchedFile(name, size, digest.hexdigest())
-
-
-@contextlib.contextmanager
-def _replacing(path: Path) -> Iterator[Path]:
-    """A temporary path, whose file replaces `path` at the end."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    partial = path.with_name(f".millgrid-{secrets.token_hex(8)}")
-    try:
-        yield partial
-        partial.replace(path)
-    finally:
-        partial.unlink(missing_ok=True)
 
 
 def _only_revision(spec: jobs.JobSpec) -> jobs.Revision:
@@ -311,6 +390,7 @@ def _pretty(value: Any, indent: str) -> str:
         members = (
             f'{inner}"{name}": {_rows.compact(member) if name == "parameters" else _pretty(member, inner)}'
             for name, member in vars(value).items()
+            if name not in _RARE_FIELDS or member not in (None, [])
         )
         return "{\n" + ",\n".join(members) + f"\n{indent}}}"
     if isinstance(value, list) and value:
@@ -332,6 +412,10 @@ def _text(value: object) -> str:
     if type(value) is not str:
         raise TypeError
     return value
+
+
+def _time(value: object) -> str:
+    return _shortest(_text(value))
 
 
 def _flag(value: object) -> bool:

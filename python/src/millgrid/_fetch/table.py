@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import io
 import os
@@ -13,7 +14,10 @@ from .._grid import Grid
 from .._text import printable
 from .._views import word
 from .._wire import jobs
-from .record import FetchedFile, write_file
+from . import parameters, record
+from .directory import Directory
+from .fetched import Arrival, Fetched
+from .staging import Partial
 
 #: The table's usual name.
 NAME = "tasks.csv"
@@ -24,19 +28,31 @@ _FORMULA = re.compile("[\t\r\n]|\\s*[-=+@\uff1d\uff0b\uff0d\uff20]")
 _NUMBER = re.compile(r"[-+]?(\d+(\.\d*)?|\.\d+)([eE][-+]?\d+)?", re.ASCII)
 
 
-def write(grid: Grid, job_id: int, directory: Path) -> FetchedFile:
+def write(grid: Grid, job: jobs.Job, directory: Directory, fetched: Fetched) -> Arrival:
     """Writes the table. It has all tasks, so that it stays right when they are fetched in several steps."""
-    records = [_record(task) for task in _watch.pages(grid, jobs.ListTasksRequest(job_id=job_id, rows=True))]
-    names = list(dict.fromkeys(name for record in records for name in record))
+    revisions = _revisions_of_files(directory, fetched)
+    tasks = _watch.pages(grid, jobs.ListTasksRequest(job_id=job.id, rows=True))
+    lines = [_line(job, revisions.get(task.index, task.revision), task) for task in tasks]
+    names = list(dict.fromkeys(name for line in lines for name in line))
 
     text = io.StringIO()
     table = csv.writer(text, lineterminator="\n")
     table.writerow(map(_cell, names))
-    table.writerows([_cell(record.get(name, "")) for name in names] for record in records)
+    table.writerows([_cell(line.get(name, "")) for name in names] for line in lines)
 
     # The user's own `tasks.csv` may be the very table that the sweep came from.
-    name = NAME if is_in(directory) or not (directory / NAME).exists() else f"tasks-{job_id}.csv"
-    return write_file(directory, name, [text.getvalue().encode("utf-8", "replace")])
+    name = NAME if is_in(directory.path) or not (directory.path / NAME).exists() else f"tasks-{job.id}.csv"
+    with contextlib.closing(Partial(directory.staging.scratch(NAME))) as file:
+        file.append(text.getvalue().encode("utf-8", "replace"))
+        staged = file.finish(name)
+    return Arrival(name, staged.path, staged.file)
+
+
+def _revisions_of_files(directory: Directory, fetched: Fetched) -> dict[int, int]:
+    """By index, the revision of the files in a task's directory, which may be older than its latest attempt."""
+    earlier = None if directory.replaces else directory.earlier_entry()
+    attempts = [*(earlier.tasks if earlier else []), *fetched.attempts.values()]
+    return {one.index: one.revision for one in attempts if one.revision is not None and one.status != record.FAILED}
 
 
 def is_in(directory: Path) -> bool:
@@ -50,8 +66,8 @@ def is_in(directory: Path) -> bool:
         return False
 
 
-def _record(task: jobs.Task) -> dict[str, str]:
-    columns = _rows.columns(_rows.parse(task.row or "null"))
+def _line(job: jobs.Job, revision: int, task: jobs.Task) -> dict[str, str]:
+    columns = _rows.columns(parameters.as_run(job, revision, task))
     values = {f"row.{name}": _rows.word(value) for name, value in columns.items()}
     return {"directory": str(task.index), "state": word(jobs.TaskState, task.state) or "", **values}
 

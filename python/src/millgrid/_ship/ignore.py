@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from .._fetch.record import NAME as FETCH_RECORD
+from .._fetch import paths as fetch_paths
 from .._grammar import refuse
 from . import tracked
 from .pattern import Pattern, expand_braces
@@ -82,7 +82,7 @@ class Rules:
             return False
         if is_directory:
             is_environment = os.path.lexists(path / "pyvenv.cfg") or os.path.isdir(path / "conda-meta")
-            if is_environment or path.name == "__pycache__":
+            if is_environment or path.name in ("__pycache__", fetch_paths.PARTIAL, fetch_paths.KEPT):
                 return False
             self._note_if_fetched(path)
             return True
@@ -97,7 +97,8 @@ class Rules:
     def _note_if_fetched(self, directory: Path) -> None:
         """Warns of fetched results, which change the project with every fetch."""
         # A line such as `out/*` leaves out all that matters.
-        if not os.path.isfile(directory / FETCH_RECORD) or not self.inside(directory).ships(directory / "0", []):
+        is_fetched = os.path.isfile(directory / fetch_paths.RECORD)
+        if not is_fetched or not self.inside(directory).ships(directory / "0", []):
             return
 
         name = directory.relative_to(self.project).as_posix()

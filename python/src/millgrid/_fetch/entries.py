@@ -1,0 +1,78 @@
+"""Where a job's listed files go, and what the record says about the attempts that they came from."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from .. import _watch
+from .._grid import Grid
+from .._views import OutOfDate
+from .._wire import jobs, results
+from . import parameters, record
+from .directory import Directory
+from .fetched import TaskResult
+from .listing import JobFiles
+from .record import FetchedAttempt, FetchedJob
+
+#: The most tasks that one request names one by one.
+NAMED_TASKS = 200
+
+
+class Entries:
+    """Makes the record's entries for one fetch."""
+
+    def __init__(self, files: JobFiles, directory: Directory, out_of_date: OutOfDate | None) -> None:
+        self._files = files
+        self._job = files.job
+        self._directory = directory
+        self._out_of_date = out_of_date
+
+    def place(self, index: int, path: str) -> str:
+        """The path below the directory for a task's file."""
+        is_array = self._job.task_count > 1 or self._job.spec.HasField("array")
+        has_own_directory = is_array and self._files.selection.call_index is None
+        return self._directory.place(f"{index}/{path}" if has_own_directory else path)
+
+    def tasks_of(self, files: Iterable[results.ResultFile]) -> dict[int, jobs.Task]:
+        """The tasks of some files by index, with their rows and attempts."""
+        tasks = _tasks(self._files.client._grid, self._job.id, {file.index for file in files}, with_details=True)
+        return {task.index: task for task in tasks}
+
+    def attempt_of(self, file: results.ResultFile, tasks: Mapping[int, jobs.Task], status: str) -> FetchedAttempt:
+        """The attempt that a file came from, without any files yet."""
+        task = tasks.get(file.index, jobs.Task())
+        revision_of_attempt = next((one.revision for one in task.attempts if one.number == file.attempt), None)
+        revision = file.revision if file.HasField("revision") else revision_of_attempt
+        is_out_of_date = self._out_of_date is not None and self._out_of_date.includes(file.index)
+
+        return FetchedAttempt(
+            index=file.index,
+            attempt=file.attempt,
+            revision=revision,
+            parameters=parameters.as_run(self._job, revision or 0, task),
+            status=status,
+            out_of_date=is_out_of_date and status == record.CURRENT,
+            reused_from=(task.reused_job_id or None) if task.attempt == file.attempt else None,
+            resumed=file.attempt > 1 and self._job.spec.HasField("checkpoint"),
+        )
+
+
+def present_results(grid: Grid, earlier: FetchedJob, out_of_date: OutOfDate | None) -> dict[int, TaskResult | None]:
+    """The present results of the tasks whose files an earlier fetch has recorded as current."""
+    indexes = {task.index for task in earlier.tasks if task.status == record.CURRENT}
+
+    found: dict[int, TaskResult | None] = {}
+    for task in _tasks(grid, earlier.job_id, indexes, with_details=False):
+        is_out_of_date = out_of_date is not None and out_of_date.includes(task.index)
+        has_succeeded = task.state == jobs.TASK_STATE_SUCCEEDED
+        found[task.index] = TaskResult(task.attempt, task.revision, is_out_of_date) if has_succeeded else None
+    return found
+
+
+def _tasks(grid: Grid, job_id: int, indexes: set[int], *, with_details: bool) -> Iterator[jobs.Task]:
+    """The tasks with these indexes. The details are their rows and attempts."""
+    ascending = sorted(indexes)
+    for start in range(0, len(ascending), NAMED_TASKS):
+        ranges = _watch.ranges_of(ascending[start : start + NAMED_TASKS])
+        request = jobs.ListTasksRequest(job_id=job_id, ranges=ranges, rows=with_details, attempts=with_details)
+        yield from _watch.pages(grid, request)

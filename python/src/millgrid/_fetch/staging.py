@@ -1,0 +1,152 @@
+"""The hidden directory that holds downloads until they are complete and recorded (`docs/design/fetching.md`).
+
+The names are the command line's (`cli/src/commands/job/fetch/staging.rs`), so each continues the other's downloads.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import shutil
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from . import paths
+from .record import PIECE_BYTES, FetchedFile, new_hash
+
+_LOCK = "lock"
+#: The age at which a download that no fetch has continued is deleted.
+MAX_AGE_SECONDS = 7 * 86_400
+
+
+@dataclass(frozen=True)
+class Staged:
+    """A complete file that is not in its place yet."""
+
+    path: Path
+    file: FetchedFile
+
+
+class Staging:
+    """One fetch's directory of unfinished downloads. The caller locks the fetched directory to open and close it."""
+
+    def __init__(self, directory: Path) -> None:
+        self._path = paths.numbered_directory(directory / paths.PARTIAL)
+        self._lock = (self._path / _LOCK).open("xb")
+        # Without locks, another fetch may take these downloads, and this one then fails.
+        with contextlib.suppress(OSError):
+            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+        for other in list(self._path.parent.iterdir()):
+            if other != self._path and not other.is_symlink() and _is_abandoned(other):
+                # They may be another user's.
+                with contextlib.suppress(OSError):
+                    self._take_over(other)
+
+    def download(self, place: str, url: str, etag: str) -> Path:
+        """The path for the download of one version of an object to a place."""
+        version = etag.strip('"') + " " + url
+        return self._path / f"{_short_hash(place)}-{_short_hash(version)}"
+
+    def scratch(self, name: str) -> Path:
+        """The path for something that no later fetch can use."""
+        return self._path / _short_hash(name)
+
+    def close(self, finished: Iterable[str], *, discards_all: bool) -> None:
+        """Deletes all but the downloads that a later fetch may continue. Those to the `finished` places are obsolete,
+        and with `discards_all` so are the others."""
+        obsolete = set(map(_short_hash, finished))
+
+        with self._lock, contextlib.suppress(OSError):
+            for entry in list(self._path.iterdir()):
+                is_wanted = _is_download(entry) and entry.name.partition("-")[0] not in obsolete
+                if discards_all or not is_wanted or not _is_worth_keeping(entry):
+                    _remove(entry)
+
+        # NFS keeps a deleted file for as long as it is open.
+        with contextlib.suppress(OSError):
+            self._path.rmdir()
+            self._path.parent.rmdir()
+
+    def _take_over(self, abandoned: Path) -> None:
+        for entry in filter(_is_download, list(abandoned.iterdir())):
+            entry.replace(self._path / entry.name)
+        shutil.rmtree(abandoned)
+
+
+class Partial:
+    """A file that is being written. It keeps at most the first `kept_bytes` of an existing one."""
+
+    def __init__(self, path: Path, kept_bytes: int = 0) -> None:
+        self._path = path
+        self._hash = new_hash()
+        self._file = os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT, 0o666), "r+b")
+
+        self._file.truncate(min(path.stat().st_size, kept_bytes))
+        while piece := self._file.read(PIECE_BYTES):
+            self._hash.update(piece)
+
+    @property
+    def size(self) -> int:
+        """The number of bytes so far."""
+        return self._file.tell()
+
+    def restart(self) -> None:
+        """Discards the bytes so far."""
+        self._hash = new_hash()
+        self._file.seek(0)
+        self._file.truncate()
+
+    def append(self, piece: bytes) -> None:
+        """Adds bytes."""
+        self._hash.update(piece)
+        self._file.write(piece)
+        self._file.flush()
+
+    def finish(self, place: str, *, executable: bool = False) -> Staged:
+        """Ends the file. `place` is the path that it will have below the fetched directory."""
+        if executable:
+            make_executable(self._path)
+        return Staged(self._path, FetchedFile(place, self.size, self._hash.hexdigest()))
+
+    def close(self) -> None:
+        """Closes the file, whether it is complete or not."""
+        self._file.close()
+
+
+def make_executable(path: Path) -> None:
+    """Lets all who may read a file execute it."""
+    mode = path.stat().st_mode
+    path.chmod(mode | (mode & 0o444) >> 2)
+
+
+def _is_abandoned(directory: Path) -> bool:
+    try:
+        with (directory / _LOCK).open("r+b") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        return not isinstance(error, BlockingIOError)
+    return True
+
+
+def _is_download(path: Path) -> bool:
+    return "-" in path.name and path.is_file() and not path.is_symlink()
+
+
+def _is_worth_keeping(download: Path) -> bool:
+    found = download.stat()
+    return found.st_size > 0 and time.time() - found.st_mtime < MAX_AGE_SECONDS
+
+
+def _remove(path: Path) -> None:
+    try:
+        path.unlink()
+    except OSError:
+        shutil.rmtree(path, ignore_errors=True)
+
+
+def _short_hash(text: str) -> str:
+    return new_hash(text.encode()).hexdigest()[:32]
