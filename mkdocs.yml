@@ -159,6 +159,7 @@ nav:
       - design/fork-servers.md
       - design/staging.md
       - design/results.md
+      - design/fetching.md
       - design/shipping.md
       - design/retries.md
       - design/history.md
