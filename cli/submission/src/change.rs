@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use cli_base::{connection::context::Context, failure::Failure, grammar::pairs::Variable};
+use cli_base::{
+    connection::context::Context, failure::Failure, grammar::pairs::Variable, view::warning,
+};
 use proto::{
     archives::PROJECT_PATH,
     v1::{JobChange, JobSpec, PythonEnvironment},
@@ -35,10 +37,10 @@ pub fn variable_warnings(change: &JobChange, spec: &JobSpec) -> Vec<String> {
 
     let warning = |(name, new_value): (&String, &String)| {
         let column = overrides::lost_column(spec.env.get(name)?, new_value, spec, &columns)?;
-        Some(format!(
-            "{}; to change the rows too, submit the job's export with `--set {column}=VALUE`",
-            overrides::differs_from_rows(name, column)
-        ))
+        Some(warning::LOST_COLUMN.tag(format!(
+            "warning: {name} no longer comes from `{{{column}}}`; `tasks.csv` and a fetch's record get the new value, but \
+             `show` keeps the submitted rows"
+        )))
     };
     change.env.iter().filter_map(warning).collect()
 }

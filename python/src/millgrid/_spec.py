@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Union
 
+from . import _commands
 from . import _grammar as grammar
 from . import _sweeps
 from ._env import Env
@@ -24,6 +25,7 @@ from ._ship.archives import Archives
 from ._ship.project import Project
 from ._ship.task_files import TaskFiles
 from ._when import When, timestamp
+from ._warnings import Kind
 from ._wire import jobs
 
 if TYPE_CHECKING:
@@ -386,7 +388,7 @@ def add_outputs(spec: jobs.JobSpec, outputs: Sequence[str] | Mapping[str, str | 
             raise refuse("outputs", f"`{to.prefix}` is not `s3://bucket/prefix/`", "e.g. 's3://lab/out/{job}/'")
         if to.prefix and to.prefix.count("/") > 2 and to.prefix.endswith("/" + (name := glob.rpartition("/")[2])) and name:
             message = f"`{to.prefix}` is a prefix, to which `{name}` is appended; write `{to.prefix.removesuffix(name)}`"
-            warnings.warn(message, stacklevel=4)
+            warnings.warn(Kind.DOUBLED_NAME.tag(message), stacklevel=4)
         spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional, stream=to.stream, to_grid=to.prefix is None)
 
 
@@ -449,6 +451,7 @@ def _tasks(spec: jobs.JobSpec, options: Options, store: Store, *, scheduled: boo
         return task_files
 
     rows = task_files.of_rows(_sweeps.checked(_rows_of(options), sources))
+    rows = _commands.unpasted(spec.command, rows, _sweeps.BUILT_IN)
     add_rows(spec, _sweeps.distinct(rows) if spec.reuse_by_row else rows, store)
     return task_files
 

@@ -71,6 +71,7 @@ class GridFuture(Future[T]):
         failed: bool = False,
         revision: int | None = None,
         replace: bool = False,
+        strict: bool = False,
         timeout: float | None = None,
     ) -> list[Path]:
         """Waits for the call, and downloads its `outputs` straight into a directory; see `Job.fetch`.
@@ -92,7 +93,7 @@ class GridFuture(Future[T]):
         client, index = call.executor._client, call.task.index
         job = client._grid.call(GET_JOB, jobs.GetJobRequest(job_id=call.task.job.job_id))
         selection = Selection(one_task(index), failed=failed, revision=revision, call_index=index)
-        return fetch(JobFiles(client, job, selection), to, replace=replace)
+        return fetch(JobFiles(client, job, selection), to, replace=replace, strict=strict)
 
     def logs(self, *, follow: bool = False) -> Iterator[LogLine]:
         """What the call has printed to either stream, line by line, with its traceback if it raised.
