@@ -154,8 +154,11 @@ def test_only_terminate_stops_a_running_job(api, paused):
     for job_id in (running, waiting):
         api.batch.cancel_job(jobId=job_id, reason="obsolete")
     assert api.wait(waiting).items() >= {"statusReason": "obsolete", "isCancelled": True}.items()
-    answer = json.loads(api.post("v1/terminatejobs", {"jobs": [running, waiting, "junk"], "reason": "enough"})[1])
-    assert (answer["successful"], answer["errors"][0]["job"]) == ([running, waiting], "junk")
+    answer = json.loads(api.post("v1/terminatejobs", {"jobs": [running, waiting, ""], "reason": "enough"})[1])
+    assert (answer["successful"], answer["errors"][0]["job"]) == ([running, waiting], "")
+    for unknown in (str(uuid.uuid4()), "nonexisting_job", "999999999"):
+        api.batch.terminate_job(jobId=unknown, reason="unknown")
+        api.batch.cancel_job(jobId=unknown, reason="unknown")
     assert api.wait(running).items() >= {"statusReason": "enough", "isTerminated": True}.items()
     array = api.submit(jobQueue=paused, arrayProperties={"size": 2})
     api.batch.terminate_job(jobId=f"{array}:1", reason="one")

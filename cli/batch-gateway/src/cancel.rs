@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     Call,
-    error::{ApiResult, Service, ensure, invalid},
+    error::{ApiResult, Service, ensure},
     job::BatchJob,
     json::shapes,
     names::{JobId, Part},
@@ -65,8 +65,11 @@ pub async fn many(call: &Call, scope: Scope, request: StopJobs) -> ApiResult<Val
 
 /// As on AWS, this succeeds for a job that has finished or doesn't exist.
 async fn stop(call: &Call, scope: Scope, id: &str, reason: &str) -> ApiResult<()> {
-    let id = JobId::parse(id)
-        .ok_or_else(|| invalid("jobId", "must be an ID such as 42, 42:3 or 42#1"))?;
+    ensure(!id.is_empty(), "jobId", "must not be empty")?;
+    // Any other text, such as a UUID from AWS, names no job here.
+    let Some(id) = JobId::parse(id) else {
+        return ensure(!reason.is_empty(), "reason", "must not be empty");
+    };
     if BatchJob::fetch(call, &[id])
         .await?
         .iter()
