@@ -30,6 +30,8 @@ pub fn objects(
         etag: etags.next().unwrap_or_default(),
         revision: stored.revision,
         superseded: stored.superseded,
+        provenance_hash: stored.provenance_hash.clone(),
+        unchanged_input: entry.unchanged_input,
     };
     Ok(manifest.entries.into_iter().map(object).collect())
 }
@@ -45,6 +47,7 @@ impl From<OutputObject> for ResultFile {
             etag: object.etag,
             revision: object.revision,
             superseded: object.superseded,
+            unchanged_input: object.unchanged_input,
             ..Self::default()
         }
     }

@@ -1,7 +1,13 @@
 //! The names that coordinators and workers share for the grid's place for results (`docs/design/results.md`).
 
+use crate::v1::Revision;
+
 /// The label of workers that support the job fields of rules version 9; its value is `on`.
 pub const LABEL: &str = "results";
+/// The label of workers that obey `JobSpec.discarded_checkpoints`; its value is `on`.
+pub const DISCARDS_LABEL: &str = "discards";
+/// The prefix of the attempts' provenance records, below the grid's own prefix.
+pub const PROVENANCE: &str = "manifests/inputs/";
 /// The prefix of published results, below the grid's own prefix.
 pub const PUBLISHED: &str = "results/";
 /// The prefix of the files that failed attempts left, below the grid's own prefix.
@@ -30,4 +36,23 @@ pub fn copy_key(url: &str, etag: &str) -> String {
         "superseded/{}",
         &blake3::hash(version.as_bytes()).to_hex()[..32]
     )
+}
+
+/// The key of a provenance record below the grid's own prefix; `None` unless `hash` is a BLAKE3 hash. It has no cluster id,
+/// so a restored grid finds it.
+pub fn provenance_key(job: u64, hash: &[u8]) -> Option<String> {
+    let hash = blake3::Hash::from_slice(hash).ok()?;
+    Some(format!("{PROVENANCE}{job}/{}", hash.to_hex()))
+}
+
+/// Whether two of a job's `revisions` differ in their project, image or variables. False if either isn't listed.
+pub fn code_differs(revisions: &[Revision], one: u32, other: u32) -> bool {
+    let code = |number: u32| {
+        let revision = revisions.iter().find(|listed| listed.number == number)?;
+        Some((&revision.project_hash, &revision.image, &revision.env))
+    };
+
+    code(one)
+        .zip(code(other))
+        .is_some_and(|(one, other)| one != other)
 }

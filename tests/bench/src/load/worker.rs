@@ -430,6 +430,7 @@ fn one_output(ordinal: u32) -> Manifest {
         checksum: !ordinal,
         upload_id: format!("{ordinal:064x}"),
         part_etags: vec![format!("{ordinal:032x}")],
+        unchanged_input: false,
     };
     Manifest {
         entries: vec![entry],
