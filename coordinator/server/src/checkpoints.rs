@@ -12,7 +12,10 @@ use tokio::time::sleep;
 
 use crate::{
     bucket::{Bucket, BucketError},
-    cluster::member::{Member, Running},
+    cluster::{
+        member::{Member, Running},
+        prefix_lock::Claim,
+    },
 };
 
 /// Interval between checks of the state.
@@ -56,7 +59,19 @@ pub async fn collect(member: Arc<Member>) {
 }
 
 async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
-    let folder = format!("checkpoints/{}/", running.cluster_id());
+    sweep_cluster(running, bucket, running.cluster_id()).await?;
+    for cluster_id in Claim::read_former_clusters(bucket).await? {
+        sweep_cluster(running, bucket, &cluster_id).await?;
+    }
+    Ok(())
+}
+
+async fn sweep_cluster(
+    running: &Running,
+    bucket: &Bucket,
+    cluster_id: &str,
+) -> Result<(), BucketError> {
+    let folder = format!("checkpoints/{cluster_id}/");
     let mut token = None;
     loop {
         let (mut objects, next) = bucket.page_below(&folder, token).await?;

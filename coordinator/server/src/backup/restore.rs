@@ -147,6 +147,7 @@ pub async fn restore(config: &Config, from: &str) -> Result<RestoreSummary, Rest
         directory,
         state,
         founding,
+        &manifest.cluster_id,
         RestoreSummary {
             source,
             lost,
@@ -243,6 +244,7 @@ pub async fn recover(
         directory,
         state,
         founding,
+        &record.cluster_id,
         RestoreSummary {
             source,
             lost,
@@ -446,6 +448,7 @@ async fn begin(
     directory: DataDirectory,
     mut state: State,
     founding: NewCluster,
+    source_cluster: &str,
     mut begun: RestoreSummary,
 ) -> Result<RestoreSummary, RestoreError> {
     let bucket = Bucket::new(config, TimeoutProfile::Background);
@@ -468,6 +471,7 @@ async fn begin(
     for number in &begun.lost {
         files.store(*number, &state.lose_segment(*number))?;
     }
+    let former_clusters = Claim::lineage(present.as_ref(), source_cluster);
     let (jobs, sessions) =
         present.map_or((0, 0), |present| (present.first_job, present.first_session));
     let last_ms = state.wall_ms();
@@ -482,6 +486,7 @@ async fn begin(
         first_job: given.jobs + 1,
         first_session: given.sessions + 1,
         skipped_backups: begun.skipped.clone(),
+        former_clusters,
         ..claim
     };
     // The old cluster may have come back while the directory was being written.

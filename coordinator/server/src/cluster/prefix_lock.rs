@@ -22,6 +22,8 @@ pub const LEADS: &str = "leads";
 const MEMBERS: &str = "members/";
 /// Tries of a conditional write that keeps losing to other writers.
 const MAX_TRIES: u32 = 10;
+/// The most former clusters that a claim remembers.
+const MAX_FORMER_CLUSTERS: usize = 16;
 
 /// The record of which cluster owns the grid's prefix on S3.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +41,9 @@ pub struct Claim {
     /// URLs of backups with writes that this cluster lacks, because it was created from an older state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped_backups: Vec<String>,
+    /// The ids of the clusters from which this one was restored, oldest first. A job id means the same job in all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_clusters: Vec<String>,
 }
 
 /// A coordinator, and where it is reached.
@@ -100,7 +105,29 @@ impl Claim {
             first_job: 0,
             first_session: 0,
             skipped_backups: Vec::new(),
+            former_clusters: Vec::new(),
         }
+    }
+
+    /// The former clusters of one that takes over the claim `present`, and begins with the state of the cluster `source`.
+    pub fn lineage(present: Option<&Self>, source: &str) -> Vec<String> {
+        let mut lineage = Vec::new();
+        if let Some(present) = present {
+            lineage.clone_from(&present.former_clusters);
+            lineage.push(present.cluster_id.clone());
+        }
+
+        // An unrelated grid has given the same ids to other jobs.
+        if !lineage.iter().any(|cluster| cluster == source) {
+            return vec![source.to_owned()];
+        }
+        lineage.split_off(lineage.len().saturating_sub(MAX_FORMER_CLUSTERS))
+    }
+
+    /// Reads the former clusters of the one that has the claim.
+    pub async fn read_former_clusters(bucket: &Bucket) -> Result<Vec<String>, BucketError> {
+        let claim = Self::read(bucket).await?;
+        Ok(claim.map(|claim| claim.former_clusters).unwrap_or_default())
     }
 
     /// The bootstrap request for the claim's members.
@@ -251,4 +278,22 @@ fn encoded(object: &impl Serialize) -> Bytes {
     serde_json::to_vec_pretty(object)
         .expect("texts and numbers can be written")
         .into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_inherits_only_the_clusters_that_share_its_jobs() {
+        let present = Claim {
+            former_clusters: vec!["a".to_owned()],
+            ..Claim::new("b", &[])
+        };
+
+        assert_eq!(Claim::lineage(Some(&present), "b"), ["a", "b"]);
+        assert_eq!(Claim::lineage(Some(&present), "a"), ["a", "b"]);
+        assert_eq!(Claim::lineage(Some(&present), "other"), ["other"]);
+        assert_eq!(Claim::lineage(None, "a"), ["a"]);
+    }
 }

@@ -49,9 +49,13 @@ fn results_outlast_the_move_to_the_history_and_expire_afterwards() {
             .unwrap();
         path
     };
+    let of_old = file("results", format!("{old}/0/f"), 31);
+    // This one may be gone already.
+    let of_cluster = of_old.ancestors().nth(3).unwrap();
+    let of_removed = of_cluster.join(format!("{removed}/0/f"));
     let expired = [
-        file("results", format!("{old}/0/f"), 31),
-        file("results", format!("{removed}/0/f"), 0),
+        of_old,
+        of_removed,
         file("failed", format!("{failed}/0/1/fold"), 2),
     ];
     let kept = [
