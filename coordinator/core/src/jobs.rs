@@ -6,6 +6,7 @@ pub(crate) mod archives;
 pub(crate) mod definitions;
 pub(crate) mod delay;
 pub(crate) mod dependents;
+pub(crate) mod discards;
 pub(crate) mod inputs;
 pub(crate) mod insights;
 pub(crate) mod inspect;

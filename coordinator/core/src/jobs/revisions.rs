@@ -22,7 +22,7 @@ use crate::{
     core::context::Context,
     jobs::{
         admission::Intake,
-        dependents,
+        dependents, discards,
         retry_scope::{check_input, tasks_to_retry},
         staging,
         stamps::stamp,
@@ -66,21 +66,22 @@ pub(crate) fn retry(
     check_input(state, specs, job_id)?;
 
     let tasks = tasks_to_retry(state, job_id, &request.ranges, &request.wait_again_for)?;
-    let change = match request.change {
-        // The rules refuse the retry of a job in the history.
-        Some(change) if state.gone(job_id).is_none() => admit(context, origin, job_id, change)?,
-        _ => None,
-    };
-    let retry = RetryTasks {
+    let mut retry = RetryTasks {
         tasks,
         failed_only: request.failed_only,
         states: request.states,
         wait_again_for: request.wait_again_for,
         resources: request.resources,
         time_limit_ms: submission::duration_ms(request.time_limit.as_ref(), "time_limit")?,
-        change,
         ..stamped
     };
+
+    // The rules refuse the retry of a job in the history.
+    if let Some(change) = request.change
+        && state.gone(job_id).is_none()
+    {
+        retry.change = admit(context, origin, &mut retry, change)?;
+    }
 
     if let Some(asked) = &dependents_check {
         dependents::check(context, specs, origin, &retry, asked)?;
@@ -104,9 +105,12 @@ pub(crate) fn check_rights(
     let spec = changed(current_spec(state, job)?, change.clone());
     // A job that a task has submitted has fewer rights than one that a person has.
     if owner != origin.caller.name || (origin.parent.is_some() && spec.parent.is_none()) {
-        let message = format!(
-            "only `{owner}` in person may change the project, image or environment of job {job}"
-        );
+        let action = if change.discard_checkpoint {
+            "discard the checkpoints"
+        } else {
+            "change the project, image or environment"
+        };
+        let message = format!("only `{owner}` in person may {action} of job {job}");
         let hint = "retry it without these options, or submit a job of your own";
         return Err(refusal(
             Code::PermissionDenied,
@@ -120,23 +124,29 @@ pub(crate) fn check_rights(
     access::check_job(context, &origin.caller, &spec)
 }
 
-/// The job's new spec, validated like a submit; `None` if nothing changes.
+/// The job's new spec, validated like a submit; `None` if nothing changes. Discarding checkpoints narrows the retry.
 fn admit(
     context: &Context,
     origin: &CallOrigin,
-    job: u64,
+    retry: &mut RetryTasks,
     change: JobChange,
 ) -> Result<Option<SpecChange>, Refusal> {
     let state = context.state();
+    let job = retry.job_id;
     let before = current_spec(state, job)?;
     // The same tag may name another image by now, which workers look up for each revision.
     let names_image = !change.image.is_empty();
+    let discards_checkpoint = change.discard_checkpoint;
     let mut spec = changed(before.clone(), change);
+    if discards_checkpoint {
+        discards::add(state, retry, &mut spec)?;
+    }
     if spec == before && !names_image {
         return Ok(None);
     }
     check_additions(job, &before, &spec)?;
     spec.grant = authorization::encoded_grant(&origin.caller);
+    let has_discards = !spec.discarded_checkpoints.is_empty();
     let mut encoded = spec.encode_to_vec();
     if state.has_legacy_syntax(job, &encoded) {
         legacy::mark_current(&mut encoded);
@@ -150,6 +160,9 @@ fn admit(
     let mut checked =
         submission::admit_any_size(whole, context, Some(origin), &mut Effort::of_a_request())?;
     submission::require_label(&mut checked, proto::results::LABEL);
+    if has_discards {
+        submission::require_label(&mut checked, proto::results::DISCARDS_LABEL);
+    }
     let base_revision = state.current_revision(job);
     Ok(Some(SpecChange {
         base_revision,
@@ -252,6 +265,7 @@ fn changed(
         image,
         env,
         script,
+        discard_checkpoint: _,
     }: JobChange,
 ) -> JobSpec {
     if !script.is_empty() && !spec.script.is_empty() {

@@ -322,3 +322,55 @@ fn a_job_that_runs_in_a_directory_of_the_host_gets_no_image() {
         ["INVALID_ARGUMENT", ""]
     );
 }
+
+#[test]
+fn a_discard_covers_only_the_retried_tasks_and_waits_for_a_worker_that_obeys_it() {
+    let mut harness = Harness::leader();
+    let older_worker = sample::caller("older", Role::Worker);
+    harness.connect(1, older_worker, sample::current_opening());
+    let ranges = vec![v1::IndexRange {
+        first: 0,
+        last: 1,
+        step: 1,
+    }];
+    let spec = JobSpec {
+        array: Some(v1::TaskArray { ranges, rows: None }),
+        checkpoint: Some(v1::Checkpoint {
+            path: "ckpt".to_owned(),
+            interval: None,
+        }),
+        discarded_checkpoints: [(1, 9)].into(),
+        ..sample::job()
+    };
+    harness.submit(2, spec);
+    let failure = v1::Ended {
+        exit_code: 1,
+        ..sample::success()
+    };
+    harness.report_end(1, 1, FIRST, failure);
+    harness.pass(1_000);
+    drop(harness.instructions(1));
+
+    let discard = Request::RetryJob(retry(JobChange {
+        discard_checkpoint: true,
+        ..JobChange::default()
+    }));
+    harness.call(ann(), discard.clone()).unwrap();
+    let repeated = harness.call(ann(), discard).err();
+    assert_eq!(repeated.as_deref(), Some("NOTHING_TO_RETRY"));
+
+    harness.pass(1_000);
+    let given = harness.instructions(1);
+    assert!(given.iter().all(|one| one.grants.is_empty()), "{given:?}");
+
+    harness.change_leader();
+    let mut opening = sample::current_opening();
+    let label = proto::results::DISCARDS_LABEL.to_owned();
+    opening.labels.insert(label, "on".to_owned());
+    harness.connect(3, sample::caller("newer", Role::Worker), opening);
+    harness.pass(1_000);
+
+    let mut jobs = harness.instructions(3).into_iter().flat_map(|one| one.jobs);
+    let granted = jobs.next().unwrap().spec.unwrap();
+    assert_eq!(Vec::from_iter(granted.discarded_checkpoints), [(0, 1)]);
+}

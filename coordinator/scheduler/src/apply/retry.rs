@@ -8,6 +8,8 @@ mod waiting;
 
 pub use self::rehearsal::Rehearsal;
 
+use std::collections::BTreeMap;
+
 use proto::{
     internal::RetryTasks,
     v1::{Cause, TaskState},
@@ -18,7 +20,7 @@ use super::{
     cancel::{given_back, selected},
 };
 use crate::{
-    Feature, Outcome,
+    Feature, Outcome, State,
     job::{EndedAttempt, Failures, Job, Span, TaskPhase},
 };
 
@@ -33,6 +35,25 @@ const FINAL_STATES: [(TaskPhase, TaskState); 4] = [
 /// Whether a retry needs [`Feature::OneAdmission`].
 pub(super) fn has_newer_fields(retry: &RetryTasks) -> bool {
     !retry.states.is_empty() || !retry.wait_again_for.is_empty()
+}
+
+impl State {
+    /// The ordinals of the tasks that a retry would queue again now, each with the number of its latest attempt or 0. The
+    /// retry's ranges must be valid. `None` if there are more than `most` tasks.
+    pub fn retried_attempts(&self, retry: &RetryTasks, most: usize) -> Option<BTreeMap<u32, u32>> {
+        let mut attempts = BTreeMap::new();
+        let Some(job) = self.jobs.get(retry.job_id) else {
+            return Some(attempts);
+        };
+
+        let spans = selected(job, &retry.tasks);
+        for phase in retried_phases(job, retry) {
+            for ordinal in ordinals_in(job, &spans, phase).take(most + 1) {
+                attempts.insert(ordinal, job.tasks.newest_attempt(ordinal));
+            }
+        }
+        (attempts.len() <= most).then_some(attempts)
+    }
 }
 
 /// The phases whose tasks a retry queues again: those that it asks for, except that a multi-node job needs all its nodes
