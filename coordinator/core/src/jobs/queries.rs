@@ -604,6 +604,7 @@ fn inline_objects(index: u64, outputs: TaskOutputs) -> impl Iterator<Item = v1::
         etags,
     } = outputs;
     let mut etags = etags.into_iter();
+    let provenance_hash = manifest.provenance_hash;
 
     manifest
         .entries
@@ -617,6 +618,8 @@ fn inline_objects(index: u64, outputs: TaskOutputs) -> impl Iterator<Item = v1::
             etag: etags.next().unwrap_or_default(),
             revision,
             superseded: is_superseded,
+            provenance_hash: provenance_hash.clone(),
+            unchanged_input: entry.unchanged_input,
         })
 }
 
@@ -641,6 +644,8 @@ fn stored_manifest(index: u64, outputs: &TaskOutputs, grid_prefix: &str) -> v1::
             .unwrap_or_default(),
         revision: outputs.revision,
         superseded: outputs.is_superseded,
+        provenance_hash: manifest.provenance_hash.clone(),
+        unchanged_input_count: manifest.unchanged_input_count,
     }
 }
 

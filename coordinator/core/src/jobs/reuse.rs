@@ -81,6 +81,16 @@ fn fit_manifest(state: &State, manifest: &mut Manifest) {
         .floor_char_boundary(limits::DETAIL_BYTES);
     manifest.not_reused.truncate(end);
 
+    if manifest.provenance_hash.len() != blake3::OUT_LEN {
+        manifest.provenance_hash.clear();
+    }
+
+    if !state.has(Feature::Provenance) {
+        manifest.provenance_hash.clear();
+        for entry in &mut manifest.entries {
+            entry.unchanged_input = false;
+        }
+    }
     if !state.has(Feature::AttemptResults) {
         manifest.unwritten_count = 0;
         manifest.unchanged_input_count = 0;

@@ -1,12 +1,14 @@
 //! The pages of `ListResults`, without their download URLs.
 
+mod provenance;
+
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::{
     internal::{ResultPlace, call_request, call_response},
     v1::{
-        IndexRange, ListOutputsRequest, ListResultsRequest, ListResultsResponse, OutputObject,
-        ResultFile, StoredManifest,
+        IndexRange, ListOutputsRequest, ListOutputsResponse, ListResultsRequest,
+        ListResultsResponse, OutputObject, ResultFile, StoredManifest,
     },
 };
 use tonic::{Extensions, Status};
@@ -32,6 +34,10 @@ pub(super) async fn published(
     place: &ResultPlace,
     asked: &ListResultsRequest,
 ) -> Result<ListResultsResponse, Status> {
+    if asked.provenance {
+        return provenance::page(front, extensions, asked).await;
+    }
+
     let (token, within) = parse_token(&asked.page_token).ok_or_else(invalid_token)?;
     let (ranges, page_token, page_size) = match within {
         Some((index, _)) => (
@@ -53,12 +59,7 @@ pub(super) async fn published(
         revision: asked.revision,
     };
     let mut page = loop {
-        let answer = front
-            .unary(extensions, call_request::Request::ListOutputs(list.clone()))
-            .await?;
-        let call_response::Response::ListOutputs(page) = answer else {
-            return Err(status::internal("an answer of another kind"));
-        };
+        let page = list_outputs(front, extensions, list.clone()).await?;
         let files = page.objects.len()
             + page
                 .stored
@@ -96,7 +97,20 @@ pub(super) async fn published(
     Ok(ListResultsResponse {
         files,
         next_page_token,
+        ..ListResultsResponse::default()
     })
+}
+
+async fn list_outputs(
+    front: &Frontend,
+    extensions: &Extensions,
+    list: ListOutputsRequest,
+) -> Result<ListOutputsResponse, Status> {
+    let request = call_request::Request::ListOutputs(list);
+    match front.unary(extensions, request).await? {
+        call_response::Response::ListOutputs(page) => Ok(page),
+        _ => Err(status::internal("an answer of another kind")),
+    }
 }
 
 /// A page of the files that failed attempts have left in `folder`. The token is S3's.
@@ -143,6 +157,7 @@ pub(super) async fn failed(
     Ok(ListResultsResponse {
         files: objects.into_iter().filter_map(file).collect(),
         next_page_token: next.unwrap_or_default(),
+        ..ListResultsResponse::default()
     })
 }
 
