@@ -30,6 +30,7 @@ mod output;
 mod owner;
 mod place;
 pub(crate) mod progress;
+mod provenance;
 mod publish;
 mod reading;
 mod replaced;
@@ -73,6 +74,7 @@ pub use failure::StageFailure;
 pub use input::Gate;
 use object::ObjectUrl;
 pub use output::EarlierUploads;
+pub use provenance::StagedInputs;
 pub use reuse::InputVersion;
 
 /// Bytes of a part of an object, in either direction.

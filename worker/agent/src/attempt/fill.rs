@@ -17,6 +17,7 @@ use crate::{
         job_outputs,
         launch::{Plan, Values},
         prepare::{make_way, stage_in_error, system},
+        provenance,
     },
     session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord},
     stage::{Gate, ResolvedOutput, Stage, staged_files::ProjectFiles},
@@ -169,7 +170,7 @@ impl Fill<'_> {
         Ok(())
     }
 
-    /// Downloads the inputs with the rights of the job's owner.
+    /// Downloads the inputs with the rights of the job's owner, and notes their versions for the outputs.
     async fn stage_inputs(
         &self,
         work: &Path,
@@ -185,10 +186,17 @@ impl Fill<'_> {
 
         let grid_prefix = &self.sources.session_record.grid_prefix;
         let owner = &self.task.job.owner;
-        self.owner_stage()
+        let staged = self
+            .owner_stage()
             .await?
             .stage_in_relisting(gate, work, inputs, list, grid_prefix, owner)
             .await
-            .map_err(stage_in_error)
+            .map_err(stage_in_error)?;
+
+        if self.plan.spec().outputs.is_empty() {
+            return Ok(());
+        }
+        let noted = provenance::write(work, &staged.into_provenance());
+        noted.map_err(|error| system("note the versions of the inputs", &error))
     }
 }

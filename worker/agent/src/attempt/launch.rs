@@ -345,6 +345,11 @@ impl Plan {
             let path = work.join(&checkpoint.path);
             env.push(entry("MILLGRID_CHECKPOINT", path.as_os_str().as_bytes()));
         }
+        // A task in an image always gets this variable, together with the image's own.
+        let spec = self.spec();
+        if spec.image.is_none() && !(spec.chdir.is_empty() && spec.outputs.is_empty()) {
+            env.push(entry("MILLGRID_WORK", work.as_os_str().as_bytes()));
+        }
         if self.spec().project().is_some() {
             env.push(entry(PROJECT_VARIABLE, work.as_os_str().as_bytes()));
         }

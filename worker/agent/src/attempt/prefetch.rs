@@ -19,6 +19,7 @@ use crate::{
         job_outputs,
         launch::Plan,
         prepare::{stage_in_error, system},
+        provenance,
     },
     stage::{InputVersion, ResolvedInput, spare_space::Share, staged_files::ProjectFiles},
 };
@@ -135,6 +136,7 @@ impl Prefetch {
             return None;
         }
 
+        provenance::move_along(&directory.work(), work).ok()?;
         fs::rename(directory.work(), work).ok()?;
         Some(prefetched.project)
     }

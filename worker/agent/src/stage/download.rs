@@ -15,6 +15,7 @@ use bytes::Bytes;
 use crc_fast::Digest;
 use futures::{StreamExt, TryStreamExt, stream};
 use millgrid_aws::objects::{EXECUTABLE, is_executable};
+use proto::v1::InputVersion;
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio::{sync::Mutex, time::timeout};
 
@@ -42,10 +43,34 @@ const BATCH_CHUNKS: usize = 32;
 pub(super) struct Head {
     pub size: u64,
     pub etag: String,
+    /// The version's id; empty without versioning, and in a list.
+    pub version_id: String,
     /// The object's checksum; absent where S3 has none, and in a list.
     pub checksum: Option<Checksum>,
     /// Whether the object is marked as executable; false in a list, which has no metadata.
     pub executable: bool,
+}
+
+/// An object in the cache.
+pub(super) struct Cached<'a> {
+    /// The file is valid while this is held.
+    pub claim: Claim<'a>,
+    pub file: PathBuf,
+    /// The object's ETag, version id and size.
+    pub version: InputVersion,
+}
+
+impl Head {
+    fn version(&self) -> InputVersion {
+        // A bucket whose versioning is suspended names every new version `null`.
+        let version_id = Some(&self.version_id).filter(|id| *id != "null");
+        InputVersion {
+            etag: self.etag.trim_matches('"').to_owned(),
+            version_id: version_id.cloned().unwrap_or_default(),
+            size: self.size,
+            ..InputVersion::default()
+        }
+    }
 }
 
 /// A part on its way into the file.
@@ -63,12 +88,12 @@ struct Part {
 }
 
 impl Stage {
-    /// The cached file of an object, fetched if need be; valid while the claim is held.
+    /// The cached file of an object, fetched if need be.
     pub(super) async fn fetch(
         &self,
         object: &ObjectUrl,
         etag: Option<&str>,
-    ) -> Result<(Claim<'_>, PathBuf), StageFailure> {
+    ) -> Result<Cached<'_>, StageFailure> {
         self.fetch_listed(object, etag, None).await
     }
 
@@ -79,7 +104,7 @@ impl Stage {
         object: &ObjectUrl,
         etag: Option<&str>,
         listed: Option<Head>,
-    ) -> Result<(Claim<'_>, PathBuf), StageFailure> {
+    ) -> Result<Cached<'_>, StageFailure> {
         let url = object.to_string();
         let is_counted = listed.is_some();
         // The answer to a ranged read has no checksum, and an empty object needs no read that would show its metadata.
@@ -112,7 +137,11 @@ impl Stage {
                     continue;
                 }
                 progress::arrived(head.size);
-                return Ok((claim, file));
+                return Ok(Cached {
+                    claim,
+                    file,
+                    version: head.version(),
+                });
             }
             let file = Arc::new(
                 spare_space::take(head.size)
@@ -128,7 +157,11 @@ impl Stage {
                     let path = claim
                         .keep(&file, head.size)
                         .map_err(|error| StageFailure::of_disk(&url, &error))?;
-                    return Ok((claim, path));
+                    return Ok(Cached {
+                        claim,
+                        file: path,
+                        version: head.version(),
+                    });
                 }
                 Err(ReadError::Failed(failure)) => return Err(failure),
                 // The object was replaced between two requests; unless it was pinned, the newer one will do.
@@ -190,9 +223,11 @@ impl Stage {
         {
             let checksum = Checksum::of_response(&response);
             let executable = marks_executable(&response);
+            let version_id = response.headers().get("x-amz-version-id");
             return Ok(Head {
                 size,
                 etag: etag.to_owned(),
+                version_id: version_id.unwrap_or_default().to_owned(),
                 checksum,
                 executable,
             });
@@ -212,6 +247,7 @@ impl Stage {
         Ok(Head {
             size,
             etag: etag.to_owned(),
+            version_id: output.version_id().unwrap_or_default().to_owned(),
             checksum,
             executable,
         })

@@ -1,17 +1,21 @@
 //! Stages inputs into a task's directory.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use futures::{StreamExt, TryStreamExt, stream};
-use proto::folders::Use;
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use proto::{folders::Use, v1::InputVersion};
 use tokio::sync::Semaphore;
 use worker_core::outputs::parts;
 
 use super::{
-    MAX_REQUESTS, ResolvedInput, Stage, StageFailure, cache::Claim, connections::Allowance,
-    download::Head, object::ObjectUrl, replaced::JobOutput, web,
+    MAX_REQUESTS, ResolvedInput, Stage, StageFailure, StagedInputs,
+    connections::Allowance,
+    download::{Cached, Head},
+    object::ObjectUrl,
+    replaced::JobOutput,
+    web,
 };
-use crate::stage::progress;
+use crate::{files, stage::progress};
 
 /// Keeps downloaded inputs out of a task's directory until the files that they may replace are there.
 pub struct Gate(Semaphore);
@@ -48,19 +52,28 @@ impl Stage {
         inputs: &[ResolvedInput],
         grid_prefix: &str,
         owner: &str,
-    ) -> Result<(), StageFailure> {
+    ) -> Result<StagedInputs, StageFailure> {
         let objects: Vec<Vec<InputRequest>> = stream::iter(inputs.iter().cloned())
             .map(|input| self.expand(input, grid_prefix))
             .buffered(MAX_REQUESTS)
             .try_collect()
             .await?;
 
+        let mut requests = Vec::new();
+        for (position, of_input) in objects.into_iter().enumerate() {
+            requests.extend(of_input.into_iter().map(|wanted| (position, wanted)));
+        }
+
         let downloads = self.allowance(owner);
-        stream::iter(objects.into_iter().flatten())
-            .map(|wanted| self.bring(gate, directory, wanted, &downloads, grid_prefix))
+        let staged: Vec<(usize, InputVersion)> = stream::iter(requests)
+            .map(|(position, wanted)| {
+                self.bring(gate, directory, wanted, &downloads, grid_prefix)
+                    .map_ok(move |version| (position, version))
+            })
             .buffer_unordered(MAX_REQUESTS)
             .try_collect()
-            .await
+            .await?;
+        Ok(StagedInputs::new(inputs, staged))
     }
 
     /// The objects of an input: one, or those below a prefix.
@@ -116,7 +129,7 @@ impl Stage {
         Ok(found)
     }
 
-    /// Gets one object into the cache, and from there into the task's directory.
+    /// Gets one object into the cache, and from there into the task's directory. Returns the version that it got.
     async fn bring(
         &self,
         gate: &Gate,
@@ -124,24 +137,34 @@ impl Stage {
         wanted: InputRequest,
         downloads: &Allowance,
         grid_prefix: &str,
-    ) -> Result<(), StageFailure> {
+    ) -> Result<InputVersion, StageFailure> {
         let InputRequest { source, path } = wanted;
         let url = source.name();
-        let (claim, cached) = loop {
-            let (claim, cached) = self.fetch_source(&source, downloads, grid_prefix).await?;
+        let (claim, cached, version) = loop {
+            let Cached {
+                claim,
+                file,
+                version,
+            } = self.fetch_source(&source, downloads, grid_prefix).await?;
             if gate.is_open() {
-                break (claim, cached);
+                break (claim, file, version);
             }
 
             // Other tasks that want the object must not wait for this task's project.
             let claim = claim.release_during(gate.opened()).await;
-            if let Some(cached) = claim.file() {
-                break (claim, cached);
+            if let Some(file) = claim.file() {
+                break (claim, file, version);
             }
+        };
+        let version = InputVersion {
+            path: path.clone(),
+            url: url.clone(),
+            job_id: source.job().unwrap_or_default(),
+            ..version
         };
 
         if self.inner.placer.link(&cached, directory, &path) {
-            return Ok(());
+            return Ok(version);
         }
 
         let stage = self.clone();
@@ -155,7 +178,7 @@ impl Stage {
         drop(claim);
 
         match placed {
-            Ok(Ok(())) => Ok(()),
+            Ok(Ok(())) => Ok(version),
             Ok(Err(error)) if is_about_the_path(&error) => Err(StageFailure::permanent(
                 &url,
                 format!("cannot be put at `{path}`: {error}"),
@@ -170,12 +193,20 @@ impl Stage {
         source: &'a Source,
         downloads: &Allowance,
         grid_prefix: &str,
-    ) -> Result<(Claim<'a>, PathBuf), StageFailure> {
+    ) -> Result<Cached<'a>, StageFailure> {
         match source {
             Source::Object(object, etag, stage) => stage.fetch(object, etag.as_deref()).await,
             Source::Output(output, stage) => stage.fetch_output(output, grid_prefix).await,
             Source::Listed(object, head) => self.fetch_listed(object, None, head.clone()).await,
-            Source::Web(source) => self.fetch_from_web(source, downloads).await,
+            Source::Web(source) => {
+                let (claim, file) = self.fetch_from_web(source, downloads).await?;
+                let version = version_from_web(source, &file);
+                Ok(Cached {
+                    claim,
+                    file,
+                    version,
+                })
+            }
         }
     }
 }
@@ -203,6 +234,14 @@ impl Source {
             Self::Web(source) => web::name(source),
         }
     }
+
+    /// The job that has published the object, for a `job:` input.
+    fn job(&self) -> Option<u64> {
+        match self {
+            Self::Output(output, _) => Some(output.job),
+            Self::Object(..) | Self::Listed(..) | Self::Web(_) => None,
+        }
+    }
 }
 
 impl InputRequest {
@@ -213,6 +252,16 @@ impl InputRequest {
             return Err(StageFailure::permanent(&source.name(), what));
         }
         Ok(InputRequest { source, path })
+    }
+}
+
+/// The checksum and the size of a file from the web, which is cached at `file`.
+fn version_from_web(source: &str, file: &Path) -> InputVersion {
+    let (_, checksum) = proto::web::split(source).unwrap_or_default();
+    InputVersion {
+        etag: format!("sha256:{}", checksum.to_ascii_lowercase()),
+        size: files::length(file).unwrap_or_default(),
+        ..InputVersion::default()
     }
 }
 

@@ -17,8 +17,12 @@ impl Stage {
         manifest: v1::Manifest,
         grid_prefix: &str,
     ) -> Result<v1::Manifest, StageFailure> {
+        let entries = manifest.entries.iter();
+        let unchanged_input_count = entries.filter(|entry| entry.unchanged_input).count() as u32;
+
         if manifest.encoded_len() <= MAX_INLINE {
             return Ok(v1::Manifest {
+                unchanged_input_count,
                 entry_count: manifest.entries.len() as u32,
                 ..manifest
             });
@@ -34,6 +38,7 @@ impl Stage {
             entries: Vec::new(),
             hash: hash.as_bytes().to_vec().into(),
             entry_count: manifest.entries.len() as u32,
+            unchanged_input_count,
             key_fingerprints: proto::outputs::sample_fingerprints(&manifest.entries),
             ..v1::Manifest::default()
         })
@@ -87,7 +92,7 @@ impl Stage {
             .map_err(|error| StageFailure::permanent(&stored.url, error))
     }
 
-    async fn get_by_hash(&self, url: &str, hash: &[u8]) -> Result<Bytes, StageFailure> {
+    pub(super) async fn get_by_hash(&self, url: &str, hash: &[u8]) -> Result<Bytes, StageFailure> {
         let body = self.get_object(url, MAX_STORED).await?;
         if blake3::hash(&body).as_bytes() != hash {
             return Err(StageFailure::transient(

@@ -1,18 +1,15 @@
 //! Fetches another job's output, which a retry of that job may overwrite between the listing and the download.
 
-use std::{
-    collections::BTreeSet,
-    io, iter,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeSet, io, iter, path::Path, time::Duration};
 
 use aws_sdk_s3::operation::head_object::HeadObjectOutput;
 use proto::{folders::Use, results::copy_key};
 use rustix::fs::{AtFlags, unlinkat};
 use worker_core::{AttemptError, outputs::parts};
 
-use super::{Gate, ResolvedInput, Stage, StageFailure, cache::Claim, object::ObjectUrl};
+use super::{
+    Gate, ResolvedInput, Stage, StageFailure, StagedInputs, download::Cached, object::ObjectUrl,
+};
 use crate::files;
 
 /// The subject of a failure that a new listing can cure.
@@ -40,7 +37,7 @@ impl Stage {
         list: impl Fn() -> F,
         grid_prefix: &str,
         owner: &str,
-    ) -> Result<(), StageFailure>
+    ) -> Result<StagedInputs, StageFailure>
     where
         F: Future<Output = Result<Vec<ResolvedInput>, AttemptError>>,
     {
@@ -72,7 +69,7 @@ impl Stage {
         &self,
         output: &JobOutput,
         grid_prefix: &str,
-    ) -> Result<(Claim<'_>, PathBuf), StageFailure> {
+    ) -> Result<Cached<'_>, StageFailure> {
         let failure = match self.fetch(&output.object, Some(&output.etag)).await {
             Err(failure) if !failure.retryable => failure,
             fetched => return fetched,
@@ -92,8 +89,14 @@ impl Stage {
             reader.is_ok()
         };
         if let Some(copy) = output.copy(index).filter(may_read)
-            && let Ok(fetched) = Box::pin(self.fetch(&copy, None)).await
+            && let Ok(mut fetched) = Box::pin(self.fetch(&copy, None)).await
         {
+            // The task reads the listed version, of which this is only a copy.
+            output
+                .etag
+                .trim_matches('"')
+                .clone_into(&mut fetched.version.etag);
+            fetched.version.version_id.clear();
             return Ok(fetched);
         }
 

@@ -151,6 +151,7 @@ impl Stage {
                 let head = size.zip(object.e_tag).map(|(size, etag)| Head {
                     size,
                     etag,
+                    version_id: String::new(),
                     checksum: None,
                     executable: false,
                 });

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use aws_sdk_s3::{operation::head_object::HeadObjectOutput, primitives::DateTime};
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use millgrid_aws::objects::is_executable;
 use prost::Message;
@@ -47,6 +48,9 @@ struct Record {
     /// The entries: without an upload, and with the object's ETag alone in `part_etags`.
     #[prost(message, repeated, tag = "2")]
     objects: Vec<ManifestEntry>,
+    /// As in the manifest of the task that ran.
+    #[prost(bytes = "bytes", tag = "3")]
+    provenance_hash: Bytes,
 }
 
 /// A recorded object that is still as it was published, and the key at which a reused task needs it.
@@ -217,7 +221,11 @@ impl Stage {
             detail: format!("the outputs of job {} can't be used: {failure}", record.job),
             ..failure
         })?;
+        let copying =
+            self.copy_provenance(&record.provenance_hash, record.job, labels.job, grid_prefix);
+        let provenance_hash = Box::pin(copying).await;
         Ok(Some(Manifest {
+            provenance_hash,
             reuse_key: key.to_vec().into(),
             reused_job_id: record.job,
             ..manifest
@@ -317,7 +325,12 @@ impl Stage {
             (1.., None) => Vec::new(),
             (0, None) | (1.., Some(_)) => return,
         };
-        let record = Record { job, objects }.encode_to_vec();
+        let record = Record {
+            job,
+            objects,
+            provenance_hash: manifest.provenance_hash.clone(),
+        }
+        .encode_to_vec();
         let stored = async {
             let url = record_url(&manifest.reuse_key, grid_prefix)?;
             if record.len() > RECORD_BYTES {

@@ -69,6 +69,12 @@ impl Times {
 
     /// Takes note of bytes that are about to be appended to `spool`.
     pub fn note(&mut self, spool: &Path, data: &[u8]) {
+        if self.length == 0 {
+            // The agent may have written whole lines before the start.
+            self.length = spool.symlink_metadata().map_or(0, |spool| spool.len());
+            self.line_start = self.length;
+        }
+
         let now_ms = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |now| now.as_millis() as u64);
