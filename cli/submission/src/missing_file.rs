@@ -1,5 +1,7 @@
 //! The hint for a task that failed because it didn't find a file which exists on this machine.
 
+mod output_directory;
+
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
 use cli_base::{
@@ -84,6 +86,10 @@ pub async fn hint(job: &Job, grid: &client::Grid, context: &Context) {
         }
         _ => return,
     };
+    if let Some(advice) = output_directory::advice(&errors, spec) {
+        tell!("hint: {}", one_line(&advice));
+        return;
+    }
     let Some(path) = missing_file(&errors, |path| Path::new(path).is_file()) else {
         return;
     };

@@ -38,6 +38,10 @@ pub(super) struct Listing {
     sensitive: Vec<PathBuf>,
     /// The directories that are sent although a fetch has written them.
     fetched: Vec<PathBuf>,
+    /// The links of an input that are sent as what they point to.
+    followed: Vec<PathBuf>,
+    /// The canonical directories that hold the followed links above the entry that is being listed.
+    link_parents: Vec<PathBuf>,
     /// Remarks on the ignore rules.
     rule_notes: Vec<String>,
 }
@@ -58,7 +62,8 @@ pub(super) enum Kind {
 }
 
 impl Listing {
-    /// Lists a directory or a file, given by its canonical path. Only a project has ignore rules.
+    /// Lists a directory or a file, given by its canonical path. Only a project has ignore rules, and only an input
+    /// has its links replaced if they lead out of it.
     pub fn of(root: PathBuf, is_project: bool) -> Result<Self, Failure> {
         let found = fs::metadata(&root).map_err(unreadable(&root))?;
         let format = match mode(&found) & 0o100 {
@@ -110,7 +115,7 @@ impl Listing {
             .collect();
         paths.sort_unstable();
         for local in paths {
-            let found = fs::symlink_metadata(&local).map_err(unreadable(&local))?;
+            let mut found = fs::symlink_metadata(&local).map_err(unreadable(&local))?;
             let path = local.strip_prefix(&self.root).unwrap_or(&local).to_owned();
             match rules.as_ref().map_or(Verdict::Shipped, |rules| {
                 rules.verdict(&local, found.file_type())
@@ -124,6 +129,15 @@ impl Listing {
                     continue;
                 }
             }
+
+            let depth = self.link_parents.len();
+            if rules.is_none()
+                && found.is_symlink()
+                && let Some(target) = self.follow(&local, &path)
+            {
+                found = target;
+            }
+
             let kind = match found.file_type() {
                 kind if kind.is_dir() => Kind::Directory,
                 kind if kind.is_file() => Kind::File { size: found.len() },
@@ -149,9 +163,32 @@ impl Listing {
             if found.is_dir() {
                 self.add_directory(&local, rules)?;
             }
+            self.link_parents.truncate(depth);
         }
         rules.iter_mut().for_each(Rules::leave);
         Ok(())
+    }
+
+    /// The file or directory to send in place of an input's link. `None` if the link also works in the task's copy, or
+    /// leads nowhere, to a device, or into a cycle.
+    fn follow(&mut self, link: &Path, path: &Path) -> Option<Metadata> {
+        let is_behind_link = !self.link_parents.is_empty();
+        if !is_behind_link && !leads_outside(path, &fs::read_link(link).ok()?) {
+            return None;
+        }
+
+        let target = link.canonicalize().ok()?;
+        let found = fs::metadata(&target).ok()?;
+        let parent = link.parent()?.canonicalize().ok()?;
+        let mut parents = self.link_parents.iter().chain([&parent]);
+        let is_cycle = parents.any(|parent| parent.starts_with(&target));
+        if is_cycle || !(found.is_file() || found.is_dir()) {
+            return None;
+        }
+
+        self.link_parents.push(parent);
+        self.followed.push(path.to_owned());
+        Some(found)
     }
 
     /// The number of regular files.
@@ -202,14 +239,17 @@ impl Listing {
             format!("left out as secrets: {names}; use `--secret`, or add a line `!NAME` to `.millgridignore`")
         });
         let links = names(outward).map(|names| {
-            format!("links that lead out of it are sent without their targets: {names}; send those with `--in`")
+            format!("links that lead out of it are sent without their targets: {names}; if tasks need one, name its target with `--in TARGET:PATH`")
+        });
+        let followed = names(self.followed.iter()).map(|names| {
+            format!("links that lead out of it are replaced by their targets: {names}")
         });
         let empty = (self.format == ArchiveFormat::Tar && self.entries.is_empty())
             .then(|| "it has no files to send".to_owned());
         let sensitive = names(self.sensitive.iter()).map(|names| {
 format!("files that may hold credentials are sent: {names}; list them in `.millgridignore`, with `!` if tasks need them")
 });
-        [secrets, sensitive, links, empty]
+        [secrets, sensitive, links, followed, empty]
             .into_iter()
             .flatten()
             .chain(self.fetched_note())
@@ -236,20 +276,22 @@ format!("files that may hold credentials are sent: {names}; list them in `.millg
 
 impl Entry {
     fn leads_outside(&self) -> bool {
-        let Kind::Link { target } = &self.kind else {
-            return false;
-        };
-        let step = |depth: usize, part| match part {
-            Component::Normal(_) => Some(depth + 1),
-            Component::CurDir => Some(depth),
-            Component::ParentDir => depth.checked_sub(1),
-            Component::RootDir | Component::Prefix(_) => None,
-        };
-        target
-            .components()
-            .try_fold(self.path.components().count() - 1, step)
-            .is_none()
+        matches!(&self.kind, Kind::Link { target } if leads_outside(&self.path, target))
     }
+}
+
+/// Whether the target of the link at `path` below the root is written as a path outside the root.
+fn leads_outside(path: &Path, target: &Path) -> bool {
+    let step = |depth: usize, part| match part {
+        Component::Normal(_) => Some(depth + 1),
+        Component::CurDir => Some(depth),
+        Component::ParentDir => depth.checked_sub(1),
+        Component::RootDir | Component::Prefix(_) => None,
+    };
+    target
+        .components()
+        .try_fold(path.components().count() - 1, step)
+        .is_none()
 }
 
 /// The first few paths, and the number of the others; `None` if there are none.
@@ -337,8 +379,40 @@ mod tests {
         assert!(notes[1].contains(": `lib/outside`;"), "{notes:?}");
         assert_eq!(
             Listing::of(root, false).unwrap().files(),
-            files.len() as u64 - 2,
-            "an input goes whole"
+            files.len() as u64 - 1,
+            "an input goes whole, with the file behind `lib/outside`"
+        );
+    }
+
+    #[test]
+    fn an_input_has_the_targets_of_links_that_lead_out_of_it() {
+        let cache = tempfile::tempdir().unwrap();
+        let cache = cache.path().canonicalize().unwrap();
+        let snapshot = cache.join("snapshot");
+        fs::create_dir(&snapshot).unwrap();
+        fs::create_dir_all(cache.join("blobs/more")).unwrap();
+        fs::write(cache.join("blobs/1f"), "weights").unwrap();
+        for (link, target) in [
+            ("snapshot/alias", "model"),
+            ("snapshot/gone", "../blobs/gone"),
+            ("snapshot/model", "../blobs/1f"),
+            ("snapshot/more", "../blobs/more"),
+            ("snapshot/up", ".."),
+            ("blobs/more/back", "../../snapshot"),
+            ("blobs/more/same", "../1f"),
+        ] {
+            symlink(target, cache.join(link)).unwrap();
+        }
+
+        let words = |entry: &Entry| match &entry.kind {
+            Kind::Directory => format!("{}/", entry.path.display()),
+            Kind::File { size } => format!("{}:{size}", entry.path.display()),
+            Kind::Link { .. } => format!("{}@", entry.path.display()),
+        };
+        let listing = Listing::of(snapshot, false).unwrap();
+        assert_eq!(
+            Vec::from_iter(listing.entries.iter().map(words)).join(" "),
+            "alias@ gone@ model:7 more/ more/back@ more/same:7 up@"
         );
     }
 }

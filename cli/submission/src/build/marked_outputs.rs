@@ -1,49 +1,47 @@
-//! `--out-optional` and `--out-stream`. With a `GLOB=PREFIX`, each adds one marked output. Alone, it marks all outputs.
+//! `--out-optional` and `--out-stream`. With a `GLOB[=PREFIX]`, each adds one marked output. Alone, it marks all outputs.
 
 use std::{mem, path::Path};
 
 use cli_base::{failure::Failure, grammar::staging};
 use proto::v1::Output;
 
-use crate::options::Options;
+use super::Positionals;
+use crate::{options::Options, script};
 
 /// Corrects the command line's parser, which takes any word after one of these options as its value. A word that names no
-/// output is the script, and moves to the front of `script_words`. The other values are added as by [`add`].
+/// output is the script, and moves to the front of the positionals. The other values are added as by [`add`].
 pub fn separate_from_script(
     options: &mut Options,
-    script_words: &mut Vec<String>,
+    positionals: &mut Positionals,
 ) -> Result<(), Failure> {
-    let values = options
-        .out_optional
-        .iter_mut()
-        .chain(&mut options.out_stream);
-    for value in values {
-        let stands_alone = matches!(value.as_str(), "" | "1" | "true");
-        if !stands_alone && !names_output(value) {
-            script_words.insert(0, mem::take(value));
-        }
-    }
-    add(options)?;
+    let has_program = match positionals.script.first() {
+        Some(word) => Path::new(word).is_file(),
+        None => !positionals.command.is_empty(),
+    };
 
-    // Otherwise `--out-optional results/` would only complain about a script.
-    let marks_all_outputs = !options.out_optional.is_empty() || !options.out_stream.is_empty();
-    if marks_all_outputs
-        && let Some(word) = script_words.first()
-        && word.ends_with('/')
-    {
-        let message = format!("`{word}` is taken as the script, but names a directory");
-        return Err(Failure::usage("", message)
-            .hint(format!("to keep it as an output, write `--out {word}`")));
-    }
-    Ok(())
-}
-
-/// Moves each `GLOB=PREFIX` of these options to the outputs. An option that stands alone marks all outputs, and stays in
-/// `options` for those that a script may add later.
-pub fn add(options: &mut Options) -> Result<(), Failure> {
     for value in options
         .out_optional
-        .extract_if(.., |value| names_output(value))
+        .iter_mut()
+        .chain(&mut options.out_stream)
+    {
+        let is_output = names_output(value) || (has_program && !may_be_script(value));
+        if !stands_alone(value) && !is_output {
+            positionals.script.insert(0, mem::take(value));
+        }
+    }
+    move_to_outputs(options, |value| !stands_alone(value))
+}
+
+/// Moves each `GLOB[=PREFIX]` of these options to the outputs. An option that stands alone marks all outputs, and stays in
+/// `options` for those that a script may add later.
+pub fn add(options: &mut Options) -> Result<(), Failure> {
+    move_to_outputs(options, names_output)
+}
+
+fn move_to_outputs(options: &mut Options, is_output: fn(&str) -> bool) -> Result<(), Failure> {
+    for value in options
+        .out_optional
+        .extract_if(.., |value| is_output(value))
     {
         options.out.push(Output {
             optional: true,
@@ -52,10 +50,7 @@ pub fn add(options: &mut Options) -> Result<(), Failure> {
         });
     }
 
-    for value in options
-        .out_stream
-        .extract_if(.., |value| names_output(value))
-    {
+    for value in options.out_stream.extract_if(.., |value| is_output(value)) {
         options.out.push(Output {
             optional: false,
             stream: true,
@@ -79,19 +74,28 @@ pub fn check(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether a word is meant as `GLOB=PREFIX`, rightly written or not.
-fn names_output(word: &str) -> bool {
-    word.contains("s3://") || (word.contains(['=', '*']) && !Path::new(word).exists())
+/// Whether a value means that the option has no output of its own, as in `MILLGRID_SUBMIT_OUT_OPTIONAL=1`.
+fn stands_alone(value: &str) -> bool {
+    matches!(value, "" | "1" | "true")
 }
 
-/// Parses the `GLOB=PREFIX` of an option.
+/// Whether a word is meant as `GLOB[=PREFIX]`, rightly written or not.
+fn names_output(word: &str) -> bool {
+    let path = Path::new(word);
+    let is_directory = word.ends_with('/') || (!stands_alone(word) && path.is_dir());
+    is_directory || word.contains("s3://") || (word.contains(['=', '*']) && !path.exists())
+}
+
+/// Whether a word is stdin, a file on this machine, or a missing file with the extension of a script.
+fn may_be_script(word: &str) -> bool {
+    let path = Path::new(word);
+    let is_named_like_one = path
+        .extension()
+        .is_some_and(|extension| extension == "sh" || script::interpreter_for(extension).is_some());
+    word == "-" || path.exists() || is_named_like_one
+}
+
+/// Parses the `GLOB[=PREFIX]` of an option.
 fn parse(option: &'static str, value: &str) -> Result<Output, Failure> {
-    let output = staging::output(value).map_err(|problem| Failure::usage(option, problem))?;
-    if output.to_grid {
-        let message = format!("`{value}` has no destination");
-        return Err(Failure::usage(option, message).hint(format!(
-            "add `=s3://bucket/prefix/`, or write `--{option} --out GLOB`"
-        )));
-    }
-    Ok(output)
+    staging::output(value).map_err(|problem| Failure::usage(option, problem))
 }
