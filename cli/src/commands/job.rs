@@ -13,7 +13,7 @@ use cli_base::{
     failure::Failure,
     grammar::selector::Selector,
     tracking::{
-        results,
+        provenance, results,
         targets::{ACTIVE_STATES, FINAL_STATES, Targets},
     },
     view::{
@@ -53,7 +53,7 @@ pub enum Verb {
     Release(Targets),
     /// Stop running tasks, save their checkpoints and queue them again; this uses no retry
     Requeue(Targets),
-    /// Permanently remove finished jobs; their results in the grid's prefix expire, and other objects on S3 are kept
+    /// Permanently remove finished jobs; their results in the grid's prefix are deleted soon after, and other objects on S3 are kept
     Rm(Targets),
     /// Download a job's outputs; an array gets one directory per index
     Fetch(fetch::Args),
@@ -241,6 +241,8 @@ struct Object {
     revision: Option<u32>,
     /// Whether a retry has superseded the object, as only `fetch --revision` may show.
     superseded: bool,
+    /// Whether the file is an input that the task didn't change.
+    unchanged_input: bool,
 }
 
 impl Object {
@@ -254,6 +256,7 @@ impl Object {
             etag,
             revision,
             superseded,
+            unchanged_input,
             ..
         } = file;
         Self {
@@ -266,6 +269,7 @@ impl Object {
             etag: view::text(etag.trim_matches('"')),
             revision,
             superseded,
+            unchanged_input,
         }
     }
 }
@@ -275,7 +279,14 @@ impl Row for Object {
         ("TASK", |object| {
             format!("{}.{}", object.job_id, object.index)
         }),
-        ("PATH", |object| object.path.clone()),
+        ("PATH", |object| {
+            let label = if object.unchanged_input {
+                " (unchanged input)"
+            } else {
+                ""
+            };
+            format!("{}{label}", object.path)
+        }),
         ("SIZE", |object| object.size.to_string()),
         ("URL", |object| object.url.clone()),
     ];
@@ -314,6 +325,7 @@ async fn outputs(jobs: Jobs, grid: &client::Grid, context: &Context) -> Result<u
             let words = OutOfDate::from(found).words();
             context.note(&format!("warning: job {job_id}: {words}"));
         }
+        provenance::tell(&job, grid, context).await;
     }
     if rows.is_empty() && matches!(context.output.format(), Format::Table | Format::Wide) {
         context.note("nothing was published");

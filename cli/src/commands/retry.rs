@@ -1,5 +1,6 @@
 //! `millgrid retry`
 
+mod checkpoints;
 mod dependents;
 mod notes;
 mod send;
@@ -40,6 +41,7 @@ use super::{job::fetch, wait};
 #[command(before_help = "Examples:
   millgrid retry 42 --failed          # run the failed tasks again
   millgrid retry 42 --failed --ship . # with your code as it is now
+  millgrid retry 42 --failed --ship . --discard-checkpoint
   millgrid retry 42.7 --mem 16G       # only task 7, with more memory
   millgrid retry 42 --unfinished      # failed, cancelled and skipped tasks
   millgrid retry 42 --failed --time 2h --env DEBUG=1 --dependents
@@ -90,6 +92,9 @@ pub struct Args {
     /// Set an environment variable, or copy NAME from your environment; may be repeated (owner only)
     #[arg(long, value_parser = pairs::variable, value_name = "NAME[=VALUE]")]
     env: Vec<Variable>,
+    /// Start the retried tasks from scratch, instead of resuming their checkpoints (owner only)
+    #[arg(long)]
+    discard_checkpoint: bool,
 }
 
 impl Args {
@@ -177,6 +182,9 @@ impl Args {
 /// Gives ended tasks new attempts, and waits for them if asked to. Returns the exit code.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let grid = context.grid()?;
+    if args.discard_checkpoint {
+        context::require_rules(&grid, checkpoints::DISCARD_RULES, "`--discard-checkpoint`").await?;
+    }
     let mut retries = Retries::begin(args.dependents, &grid, context).await?;
 
     let mut chosen = args
@@ -198,6 +206,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         let spec = before.spec.clone().unwrap_or_default();
         let mut change = JobChange {
             image: args.image.clone().unwrap_or_default(),
+            discard_checkpoint: args.discard_checkpoint && spec.checkpoint.is_some(),
             ..change::variables(args.env.clone(), &spec)?
         };
         for warning in change::variable_warnings(&change, &spec) {
@@ -214,6 +223,9 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         let job = retries.retry_named(&before, request).await?;
         if project.is_none() {
             notes::project(&before, context);
+        }
+        if args.discard_checkpoint && spec.checkpoint.is_none() {
+            context.note(&format!("job {job_id} has no checkpoint to discard"));
         }
         if args.failed {
             notes::left_cancelled(&before, context);

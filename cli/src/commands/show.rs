@@ -4,7 +4,7 @@ use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    tracking::{details, results, task_reports},
+    tracking::{details, provenance, results, task_reports},
     view::{
         self, Row,
         job::Job,
@@ -167,11 +167,13 @@ async fn json(
                 view.task_list = with_tasks.then(|| views(&tasks, args.attempts));
                 documents.push(Document::Job(Box::new(view)));
             }
-            SelectorMatch::Tasks(tasks) => documents.extend(
-                views(&tasks, args.attempts)
-                    .into_iter()
-                    .map(|task| Document::Task(Box::new(task))),
-            ),
+            SelectorMatch::Tasks(tasks) => {
+                let mut views = views(&tasks, args.attempts);
+                if let ([task], [view]) = (tasks.as_slice(), views.as_mut_slice()) {
+                    view.provenance = provenance::of_task(grid, task).await;
+                }
+                documents.extend(views.into_iter().map(|task| Document::Task(Box::new(task))));
+            }
         }
     }
     match documents.as_slice() {
@@ -196,6 +198,11 @@ async fn screens(
                 context.output.one(&Job::from(&**job), "", || {
                     review.screen(job, context.output.width())
                 })?;
+
+                let mut warnings = provenance::warnings(job, grid).await;
+                warnings.extend(provenance::checkpoint_warning(job, grid).await);
+                output::lines(warnings.iter().map(|words| format!("  warning   {words}")))?;
+
                 if !tasks.is_empty() {
                     output::line("")?;
                     table(tasks, args.attempts, context)?;
@@ -213,6 +220,9 @@ async fn screens(
                     context
                         .output
                         .one(&Task::new(only, false), "", || view::task::screen(only))?;
+                    if let Some(found) = provenance::of_task(grid, only).await {
+                        output::lines(found.lines())?;
+                    }
                     if let Some(words) = task_reports::of_task(grid, only).await {
                         output::line(&format!("  progress  {words}"))?;
                     }

@@ -10,7 +10,7 @@ use cli_base::{
         words::Word,
     },
     terminal::{progress::Progress, signals::Signals},
-    tracking::{advice, blocked, task_reports},
+    tracking::{advice, blocked, provenance, task_reports},
     view::{
         self,
         outcome::{self, Outcome},
@@ -23,7 +23,7 @@ use proto::v1::{
 
 /// Jobs that one watch may name.
 pub const MAX_JOBS: usize = proto::limits::WATCHED_JOBS;
-/// The failed jobs that get advice.
+/// The jobs that get advice on their failures, and those that get warnings about their results.
 const ADVISED_JOBS: usize = 10;
 
 /// Arguments of wait.
@@ -105,6 +105,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     for job in waiter.jobs_to_advise() {
         advice::tell(job, &grid, context).await;
     }
+    waiter.warn_of_results(&grid, context).await;
 
     if args.any_outcome {
         return Ok(0);
@@ -248,6 +249,22 @@ impl Waiter {
             }
         }
         Ok(())
+    }
+
+    /// Prints the warnings about the results of the first few jobs whose wait has ended.
+    async fn warn_of_results(&self, grid: &client::Grid, context: &Context) {
+        let ended = self.awaited.iter().filter(|one| one.has_ended());
+        let mut ended: Vec<&AwaitedJob> = ended.take(ADVISED_JOBS).collect();
+        ended.dedup_by_key(|one| one.job_id);
+
+        for awaited in ended {
+            // After a wait for single tasks the job is known only from the watch, which leaves out its spec.
+            if !awaited.selects_tasks() {
+                provenance::tell(&self.jobs[&awaited.job_id], grid, context).await;
+            } else if let Ok(job) = context::job(grid, awaited.job_id).await {
+                provenance::tell(&job, grid, context).await;
+            }
+        }
     }
 
     /// The first few jobs that have ended with failures.

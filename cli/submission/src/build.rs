@@ -31,6 +31,7 @@ use super::{
     rows::{self, FormerColumns, source::Sources},
     sbatch,
     script::{self, Script},
+    sent_files::LocalPaths,
     task_files::{self, TaskFile},
 };
 
@@ -47,6 +48,8 @@ pub struct PreparedJob {
     pub small_files: Vec<PathBuf>,
     /// The local files of single tasks, which are not read yet.
     pub task_files: Vec<TaskFile>,
+    /// The places on this machine from which the job's parts come.
+    pub local_paths: LocalPaths,
     /// Dependencies on jobs whose numbers are not filled in yet.
     pub pending_after: Vec<PendingDependency>,
     /// The description of the job's rows.
@@ -118,7 +121,7 @@ pub fn build(
     mut positionals: Positionals,
     default_queue: Option<&str>,
 ) -> Result<PreparedJob, Failure> {
-    marked_outputs::separate_from_script(&mut options, &mut positionals.script)?;
+    marked_outputs::separate_from_script(&mut options, &mut positionals)?;
 
     let mut words = positionals.script.into_iter();
     let script = match words.next() {
@@ -162,6 +165,12 @@ pub fn assemble(
     let script_path = path_in_project(script.as_ref(), &options);
     let mut chunks = Chunks::default();
     let inputs = Inputs::take(&mut options, &mut chunks)?;
+    let script_file = script.as_ref().and_then(|script| script.file.clone());
+    let local_paths = LocalPaths {
+        script: script_file.filter(|file| script_path.is_none() && file.is_file()),
+        by_destination: inputs.local_paths(),
+        task_files: Vec::new(),
+    };
     let dependencies = Dependencies::of(&options);
 
     // The fields that are named here need more than one option. `Options::spec` converts all the others.
@@ -194,6 +203,7 @@ pub fn assemble(
     inputs::check(&spec, &inputs.sources)?;
 
     notes.extend(past_start_note(&options));
+    notes.extend(mistakes::outputs_with_chdir(&spec));
     notes.extend(Overwrites::of_array(&spec));
     notes.extend(spec.outputs.iter().filter_map(overwrites::doubled_name));
 
@@ -211,6 +221,7 @@ pub fn assemble(
         sources: inputs.sources,
         small_files: inputs.small_files,
         task_files: Vec::new(),
+        local_paths,
         pending_after: dependencies.pending,
         row_options: RowOptions {
             sources: row_sources,
@@ -416,6 +427,7 @@ fn add_rows(prepared: &mut PreparedJob) -> Result<(), Failure> {
     if row_options.sources.is_empty() {
         placeholders::check(spec, &[]).map_err(explain)?;
         prepared.task_files = task_files::of_indexes(spec, &row_options.input_folder)?;
+        prepared.local_paths.set_task_files(&prepared.task_files);
         add_notes_on_rows(prepared, &[]);
         return Ok(());
     }
@@ -454,6 +466,7 @@ pub async fn add_former_rows(prepared: &mut PreparedJob, context: &Context) -> R
 fn add_table(prepared: &mut PreparedJob, table: rows::Table) {
     prepared.spec.array = Some(table.array);
     prepared.first_rows = table.first;
+    prepared.local_paths.set_task_files(&table.task_files);
     prepared.task_files = table.task_files;
     prepared.notes.extend(table.notes);
 

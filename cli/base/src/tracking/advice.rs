@@ -50,7 +50,7 @@ async fn of_group(job: &Job, group: &FailureGroup, grid: &client::Grid) -> Optio
         }
         Cause::StageOut => {
             let task = get_task(job.id, index, grid).await?;
-            let paths = left_files(job.id, &task, grid).await?;
+            let paths = left_files(job.id, index, task.attempt, grid).await?;
             Advice::left_files(&task, &paths)
         }
         _ => None,
@@ -67,11 +67,16 @@ async fn get_task(job_id: u64, index: u64, grid: &client::Grid) -> Option<Task> 
     page.tasks.pop()
 }
 
-/// The paths of the files that a failed task's latest attempt has left.
-async fn left_files(job_id: u64, task: &Task, grid: &client::Grid) -> Option<Vec<String>> {
+/// The paths of the files that an attempt has left without publishing them.
+pub(super) async fn left_files(
+    job_id: u64,
+    index: u64,
+    attempt: u32,
+    grid: &client::Grid,
+) -> Option<Vec<String>> {
     let mut request = ListResultsRequest {
         job_id,
-        ranges: only(task.index),
+        ranges: only(index),
         failed: true,
         ..ListResultsRequest::default()
     };
@@ -80,7 +85,7 @@ async fn left_files(job_id: u64, task: &Task, grid: &client::Grid) -> Option<Vec
     loop {
         let page = grid.jobs().list_results(request.clone()).await.ok()?;
         for file in page.files {
-            if file.attempt == task.attempt {
+            if file.attempt == attempt {
                 paths.push(file.path);
             }
         }
@@ -93,7 +98,7 @@ async fn left_files(job_id: u64, task: &Task, grid: &client::Grid) -> Option<Vec
 }
 
 /// The ranges that select one task.
-fn only(index: u64) -> Vec<IndexRange> {
+pub(super) fn only(index: u64) -> Vec<IndexRange> {
     vec![IndexRange {
         first: index,
         last: index,

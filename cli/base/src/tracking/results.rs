@@ -51,7 +51,7 @@ pub async fn page(
     }
     Ok(ListResultsResponse {
         files: objects.into_iter().map(ResultFile::from).collect(),
-        next_page_token: String::new(),
+        ..ListResultsResponse::default()
     })
 }
 

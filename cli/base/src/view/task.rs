@@ -5,7 +5,9 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::{
-    Column, Row, or_dash, rows, text,
+    Column, Row, or_dash,
+    provenance::Provenance,
+    rows, text,
     times::{Moment, age, local, moment},
     usage::gpus::GpuTotals,
 };
@@ -40,6 +42,9 @@ pub struct Task {
     /// The digest of the image, if the task ran in one.
     #[serde(skip_serializing_if = "Option::is_none")]
     image_digest: Option<String>,
+    /// The origin of the task's result, in the JSON of `show`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provenance: Option<Provenance>,
     /// The attempts, with `--attempts`.
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt_list: Option<Vec<Task>>,
@@ -70,6 +75,7 @@ impl Task {
             row: rows::json(&task.row),
             revision: task.revision,
             image_digest: text(&task.image_digest),
+            provenance: None,
             attempt_list: attempts.then(|| {
                 task.attempts
                     .iter()
@@ -104,6 +110,7 @@ impl Task {
             row: None,
             revision: attempt.revision,
             image_digest: text(&attempt.image_digest),
+            provenance: None,
             attempt_list: None,
             detail: attempt.detail.clone(),
         }

@@ -6,8 +6,9 @@ use cli_base::{connection::context::Context, failure::Failure};
 use proto::v1::{
     GetHistoryRequest, IndexRange, Job, ListTasksRequest, RetryJobRequest, Task, TaskState,
 };
+use submission::sent_files::Edits;
 
-use super::{has_outputs, notes};
+use super::{checkpoints, has_outputs, notes};
 
 /// The first version of the rules with a retry's `states` and `wait_again_for`, and with superseded results.
 pub const STATES_RULES: u32 = 10;
@@ -18,6 +19,7 @@ pub struct Sender<'a> {
     pub context: &'a Context,
     /// The grid's rules version, once it was needed.
     rules: Option<u32>,
+    edits: Edits,
 }
 
 impl<'a> Sender<'a> {
@@ -26,6 +28,7 @@ impl<'a> Sender<'a> {
             grid,
             context,
             rules: None,
+            edits: Edits::default(),
         }
     }
 
@@ -38,12 +41,18 @@ impl<'a> Sender<'a> {
             BTreeSet::new()
         };
 
+        let mut warnings = self.edits.warnings(before, request.change.as_ref());
+        warnings.extend(checkpoints::warning(before, &request, self.grid).await);
+
         let job = if request.states.is_empty() || self.rules().await? >= STATES_RULES {
             self.grid.jobs().retry(request).await?
         } else {
             self.send_by_pages(before, request).await?
         };
         self.context.done(&notes::summary(&job));
+        for warning in warnings {
+            self.context.note(&warning);
+        }
 
         let succeeded = |job: &Job| job.tasks.unwrap_or_default().succeeded;
         let rerun = succeeded(before).saturating_sub(succeeded(&job));

@@ -1,6 +1,7 @@
 //! A job's inputs, from `--in` and `--ship`.
 
 use std::{
+    collections::BTreeMap,
     fs, io, mem,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
@@ -61,6 +62,18 @@ impl Inputs {
             }
         }
         Ok(inputs)
+    }
+
+    /// The local paths of the project and of the local inputs, by their destinations.
+    pub fn local_paths(&self) -> BTreeMap<String, PathBuf> {
+        let mut paths = BTreeMap::new();
+        for (file, local) in self.files.iter().zip(&self.small_files) {
+            paths.insert(file.path.clone(), local.clone());
+        }
+        for source in &self.sources {
+            paths.insert(source.path.clone(), source.local.clone());
+        }
+        paths
     }
 }
 

@@ -1,5 +1,7 @@
 //! Results name the run that they came from, and no command destroys a good one.
 
+mod inputs;
+
 use std::fs;
 
 use e2e::{CommandLine, Grid, Options, until};

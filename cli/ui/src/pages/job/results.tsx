@@ -76,7 +76,12 @@ export function Results({ job }: { job: Job }) {
       ) : (
         <BadIndexes />
       )}
-      {failed && <Omission>The files of a failed or cancelled attempt are kept for a day.</Omission>}
+      {failed && (
+        <Omission>
+          The files of a failed or cancelled attempt are kept for a day. So are the other files of a task that published
+          an unchanged input.
+        </Omission>
+      )}
       {!failed && others.length > 0 && (
         <Omission>
           No results from {counted(total(job.tasks, others), "task")}:{" "}
@@ -149,6 +154,10 @@ function FileTable({ jobId, files, failed }: { jobId: bigint; files: ListedFile[
       columns={[
         { title: "Task", cell: ({ index }) => <a href={taskHref(jobId, index)}>{`${jobId}.${index}`}</a> },
         { title: "File", class: "grow", cell: (file) => <Download {...file} /> },
+        files.some(({ unchangedInput }) => unchangedInput) && {
+          title: "Note",
+          cell: ({ unchangedInput }) => (unchangedInput ? "unchanged input" : ""),
+        },
         failed && { title: "Attempt", class: "number", cell: ({ attempt }) => attempt },
         files.some(({ revision }) => revision) && {
           title: "Revision",
