@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ._grammar import CHUNK_BYTES, placeholders, refuse
+from ._ship import sent
 from ._wire import jobs
 
 if TYPE_CHECKING:
@@ -166,3 +167,4 @@ def _add_local(spec: jobs.JobSpec, path: str, source: Path, store: Store, archiv
     if len(content) > MAX_LOCAL_FILE_BYTES:
         raise refuse("inputs", f"`{source}` is not a regular file, and has more than 1 MiB", "save it to a file first")
     add_file(spec, path, content, store, executable=os.access(source, os.X_OK))
+    sent.remember(sent.file_key(spec.files[-1]), [source])

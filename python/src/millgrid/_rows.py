@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Mapping
 from typing import Any
 
@@ -24,7 +25,25 @@ def compact(value: Any) -> str:
         return "{" + ",".join(f"{compact(name)}:{compact(member)}" for name, member in value.items()) + "}"
     if isinstance(value, list):
         return "[" + ",".join(map(compact, value)) + "]"
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False, default=from_numpy)
+
+
+def from_numpy(value: Any) -> Any:
+    """A NumPy number or array as Python's own, for `json.dumps`. NaN becomes `None`.
+
+    Raises:
+        TypeError: The value is something else.
+    """
+    kind = getattr(getattr(value, "dtype", None), "kind", None)
+    if kind in ("b", "i", "u", "f", "U", "O") and value.ndim:
+        return list(value)
+    if kind in ("b", "i", "u", "U"):
+        return value.item()
+    if kind == "f":
+        # `item` would turn the float32 0.1 into 0.10000000149011612.
+        number = float(str(value))
+        return None if math.isnan(number) else number
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
 
 
 def columns(row: Any) -> Mapping[str, Any]:

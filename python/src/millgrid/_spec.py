@@ -14,7 +14,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Union
 
 from . import _grammar as grammar
-from . import _sweeps
+from . import _rows, _sweeps
 from ._env import Env
 from ._files import Inputs, Store, add_inputs, check_below, check_inputs
 from ._grammar import CHUNK_BYTES, refuse
@@ -379,6 +379,10 @@ def add_outputs(spec: jobs.JobSpec, outputs: Sequence[str] | Mapping[str, str | 
             message = f"`{to.prefix}` is a prefix, to which `{name}` is appended; write `{to.prefix.removesuffix(name)}`"
             warnings.warn(message, stacklevel=4)
         spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional, stream=to.stream, to_grid=to.prefix is None)
+    texts = [*spec.command, *spec.env.values(), spec.script.decode(errors="replace")]
+    if outputs and spec.chdir and not any("MILLGRID_WORK" in text for text in texts):
+        message = "`outputs` are collected from the task's own directory, not from `chdir`"
+        warnings.warn(f"{message}; have the task write or copy them to `$MILLGRID_WORK`", stacklevel=4)
 
 
 def _resuming(spec: jobs.JobSpec, options: Options) -> None:
@@ -489,7 +493,7 @@ def add_rows(spec: jobs.JobSpec, rows: Iterable[Any], store: Store) -> None:
         else:
             names["line"] = None
         try:
-            line = json.dumps(row, separators=(",", ":"), ensure_ascii=False).encode() + b"\n"
+            line = json.dumps(row, separators=(",", ":"), ensure_ascii=False, default=_rows.from_numpy).encode() + b"\n"
         except TypeError as error:
             raise refuse("rows", f"row {total} can't be encoded as JSON: {error}") from error
         if len(line) > CHUNK_BYTES:

@@ -492,12 +492,15 @@ class OutputObject(_Html):
     revision: int | None = None
     #: The task has been retried since, so this is not its result any more.
     superseded: bool = False
+    #: The file is an input that the task didn't change.
+    unchanged_input: bool = False
 
     @classmethod
     def of(cls, one: jobs.OutputObject | results.ResultFile) -> OutputObject:
         """Converts the protobuf message."""
         revision = one.revision if one.HasField("revision") else None
-        return cls(one.index, one.attempt, one.path, one.url, one.size, one.etag, revision, one.superseded)
+        return cls(one.index, one.attempt, one.path, one.url, one.size, one.etag, revision, one.superseded,
+                   one.unchanged_input)
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ from .._grammar import refuse
 from .._grid import Grid
 from .._notice import logger
 from .._wire import TASK_INPUTS_RULES, UPLOAD_ARCHIVE, jobs
-from . import listing, packs, tar, upload
+from . import listing, packs, sent, tar, upload
 from .commit import Commit
 from .listing import Entry
 
@@ -61,6 +61,7 @@ class Archives:
                 self._note(f"`{directory}` has {_size(size)}; its largest files are {_largest(entries)}; {hint}")
             self._add(spec, ".", jobs.ARCHIVE_FORMAT_TAR, partial(tar.of_entries, entries), entries, f"`{directory}`")
 
+        sent.remember(sent.archive_key(spec.archives[-1]), [directory], entries)
         if commit := Commit.of(directory.resolve(), entries):
             spec.archives[-1].git_commit = commit.hash
             spec.archives[-1].git_dirty = commit.is_dirty
@@ -75,6 +76,7 @@ class Archives:
             entries = _entries_of_input(source)
             content = _content(entries)
             self._add(spec, path, content.format, content.pieces, entries, f"`{source}`")
+        sent.remember(sent.archive_key(spec.archives[-1]), [source], entries)
 
     def add_task_files(self, spec: jobs.JobSpec, files: Mapping[str, Path], store: Store) -> None:
         """Uploads local files and directories, by the sources that name them, of which each task gets only its own.
@@ -95,6 +97,7 @@ class Archives:
                 self._store(pack.pieces, pack.digest(), pack.size, label)
                 spec.task_files.packs.add(hash=pack.digest(), size=pack.size)
         spec.task_files.index.CopyFrom(packs.write_index(places, store))
+        sent.remember(sent.task_files_key(spec), files.values())
 
     def add_bytes(self, spec: jobs.JobSpec, path: str, content: bytes) -> None:
         """Puts a file with this content in the task's directory."""

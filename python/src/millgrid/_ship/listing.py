@@ -32,7 +32,7 @@ class Entry:
 
 
 def everything(directory: Path) -> Iterator[Entry]:
-    """All entries below a directory. Links are not followed."""
+    """All entries below a directory. A link that leads out of it is replaced by its target."""
     return _walk(directory, "", None, [])
 
 
@@ -41,14 +41,36 @@ def project(directory: Path, secrets: list[Path], notes: list[str] | None = None
     return _walk(directory, "", Rules.above(directory, [] if notes is None else notes), secrets)
 
 
-def _walk(directory: Path, prefix: str, rules: Rules | None, secrets: list[Path]) -> Iterator[Entry]:
+def _walk(
+    directory: Path, prefix: str, rules: Rules | None, secrets: list[Path], link_parents: tuple[Path, ...] = ()
+) -> Iterator[Entry]:
+    """`link_parents` are the resolved directories that hold the followed links above this one."""
     rules = rules and rules.inside(directory)
     for name in sorted(os.listdir(directory), key=os.fsencode):
         path = directory / name
         if rules is not None and not rules.ships(path, secrets):
             continue
         entry = Entry.of(path, prefix + name, path.lstat())
+
+        parents = link_parents
+        if rules is None and stat.S_ISLNK(entry.mode) and _is_followed(entry, link_parents):
+            entry = Entry.of(path, entry.name, path.stat())
+            parents = (*link_parents, directory.resolve())
+
         if stat.S_IFMT(entry.mode) in (stat.S_IFDIR, stat.S_IFREG, stat.S_IFLNK):
             yield entry
         if stat.S_ISDIR(entry.mode):
-            yield from _walk(path, f"{entry.name}/", rules, secrets)
+            yield from _walk(path, f"{entry.name}/", rules, secrets, parents)
+
+
+def _is_followed(link: Entry, link_parents: tuple[Path, ...]) -> bool:
+    """False if the link also works in the task's copy, or leads nowhere, to a device, or into a cycle."""
+    written = os.path.normpath(os.path.join(os.path.dirname(link.name), os.readlink(link.path)))
+    leads_outside = os.path.isabs(written) or written.split("/")[0] == ".."
+    if not link_parents and not leads_outside:
+        return False
+    if not os.path.isfile(link.path) and not os.path.isdir(link.path):
+        return False
+
+    target = link.path.resolve()
+    return not any(parent.is_relative_to(target) for parent in (*link_parents, link.path.parent.resolve()))

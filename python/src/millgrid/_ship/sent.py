@@ -1,0 +1,138 @@
+"""Remembers on this machine where a job's project and local inputs came from, so that a retry can tell that they have
+been edited since. The notes are those of the command line (`cli/submission/src/sent_files.rs`).
+
+Nothing here raises. Without a note there is only no warning.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import stat
+import time
+from collections.abc import Iterable
+from pathlib import Path
+
+from .._errors import MillgridError
+from .._project import memory
+from .._wire import jobs
+from . import listing
+
+#: A file up to this size is compared by its content. Others, and directories, are compared by sizes and times.
+_MAX_HASHED_BYTES = 1 << 20
+#: The files of one note, and the entries of a directory that are compared.
+_MAX_FILES, _MAX_ENTRIES = 1_000, 200_000
+#: The age at which a note may be deleted.
+_LIFETIME_SECONDS = 90 * 86_400
+
+
+def script_key(spec: jobs.JobSpec) -> str:
+    """The name of the note for a job's script."""
+    return _key("/script", [spec.script])
+
+
+def task_files_key(spec: jobs.JobSpec) -> str:
+    """The name of the note for the local files of a job's single tasks."""
+    return _key("/tasks", spec.task_files.index.chunk_hashes)
+
+
+def file_key(file: jobs.LocalFile) -> str:
+    """The name of the note for a small local file."""
+    return _key(file.path, file.blob.chunk_hashes)
+
+
+def archive_key(archive: jobs.Archive) -> str:
+    """The name of the note for a project, a directory or a large file."""
+    return _key(archive.path, [archive.hash])
+
+
+def remember(key: str, paths: Iterable[Path], entries: list[listing.Entry] | None = None) -> None:
+    """Writes a note for these files. A project comes with its `entries`, and any other directory may."""
+    files = []
+    for path in itertools.islice(paths, _MAX_FILES):
+        is_listed = entries is not None and path.is_dir()
+        signature = _signature_of(entries or []) if is_listed else _signature(path, is_project=False)
+        if signature is not None:
+            # Links are not resolved, so that pointing one elsewhere counts as an edit.
+            files.append({"path": str(path.absolute()), "signature": signature})
+
+    if (folder := _folder()) is None:
+        return
+    with contextlib.suppress(OSError):
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / key).write_text(json.dumps(files))
+        # One key in 256 has this start, so few submits pay for the listing.
+        if key.startswith("00"):
+            _delete_old_notes(folder)
+
+
+def paths(key: str) -> list[Path]:
+    """The paths in a note."""
+    return list(_read(key))
+
+
+def edited(key: str, *, is_project: bool = False) -> list[Path]:
+    """The paths in a note that still exist, and differ from what was sent."""
+    sent = _read(key).items()
+    return [path for path, before in sent if _signature(path, is_project=is_project) not in (None, before)]
+
+
+def _key(destination: str, content: Iterable[bytes]) -> str:
+    return _hash([destination.encode(), b"\0", *content])[:32]
+
+
+def _hash(pieces: Iterable[bytes]) -> str:
+    from blake3 import blake3  # `import millgrid` must work on a worker that lacks it.
+
+    return blake3(b"".join(pieces)).hexdigest()
+
+
+def _folder() -> Path | None:
+    state = memory(os.environ)
+    return state / "sent" if state else None
+
+
+def _read(key: str) -> dict[Path, str]:
+    if (folder := _folder()) is None:
+        return {}
+    try:
+        return {Path(file["path"]): file["signature"] for file in json.loads((folder / key).read_bytes())}
+    except (OSError, ValueError, TypeError, KeyError):
+        return {}
+
+
+def _delete_old_notes(folder: Path) -> None:
+    for note in folder.iterdir():
+        if time.time() - note.stat().st_mtime > _LIFETIME_SECONDS:
+            note.unlink()
+
+
+def _signature(path: Path, *, is_project: bool) -> str | None:
+    """A text that changes when a file or directory is edited; `None` for a pipe, a device or a missing file."""
+    # A name such as `/dev/stdin` means another file in each process.
+    if path.is_relative_to("/dev") and not path.is_relative_to("/dev/shm"):
+        return None
+
+    try:
+        found = path.stat()
+        if stat.S_ISDIR(found.st_mode):
+            entries = listing.project(path.resolve(), []) if is_project else listing.everything(path.resolve())
+            return _signature_of(itertools.islice(entries, _MAX_ENTRIES))
+        if not stat.S_ISREG(found.st_mode):
+            return None
+        if found.st_size <= _MAX_HASHED_BYTES:
+            return _hash([path.read_bytes()])
+        return _signature_of([listing.Entry.of(path.resolve(), "", found)])
+    except (OSError, MillgridError):
+        return None
+
+
+def _signature_of(entries: Iterable[listing.Entry]) -> str:
+    pieces = []
+    for entry in entries:
+        if stat.S_ISREG(entry.mode):
+            seconds, nanoseconds = divmod(entry.version[1], 10**9)
+            pieces += [os.fsencode(entry.path), f"\0{entry.size} {seconds} {nanoseconds}\0".encode()]
+    return _hash(pieces)
