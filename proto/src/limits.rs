@@ -284,6 +284,12 @@ pub const REPLACED_SPECS_BYTES: usize = 512 << 10;
 pub const FAILED_FILES: usize = 1_000;
 /// Bytes of one failed attempt's files that are kept.
 pub const FAILED_BYTES: u64 = 1 << 30;
+/// Inputs of one attempt whose versions are recorded.
+pub const PROVENANCE_INPUTS: usize = 100;
+/// Bytes of that record.
+pub const PROVENANCE_BYTES: usize = 32 << 10;
+/// Tasks of one job whose checkpoints retries may discard.
+pub const DISCARDED_CHECKPOINTS: usize = 10_000;
 /// Attempts whose current usage a worker reports.
 pub const USAGE_REPORTS: usize = 256;
 /// Groups of failures of one job; later kinds are counted together with the last.

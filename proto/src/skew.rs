@@ -37,6 +37,12 @@ impl NewField {
 
     /// A field of a retry that older releases don't know.
     pub fn of_retry(retry: &RetryJobRequest) -> Option<Self> {
+        let change = retry.change.as_ref();
+        if change.is_some_and(|change| change.discard_checkpoint) {
+            let name = "discard_checkpoint";
+            return Some(Self { name, rules: 11 });
+        }
+
         let lists = [
             ("states", retry.states.len()),
             ("wait_again_for", retry.wait_again_for.len()),

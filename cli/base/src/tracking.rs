@@ -6,6 +6,7 @@ pub mod details;
 pub mod follow;
 pub mod input;
 pub mod live_list;
+pub mod provenance;
 pub mod results;
 pub mod slurm_fallback;
 pub mod status;

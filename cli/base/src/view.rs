@@ -29,6 +29,7 @@ pub mod plan;
 pub mod pool;
 pub mod preview;
 pub mod progress;
+pub mod provenance;
 pub mod queue;
 pub mod report;
 pub mod revision;

@@ -13,7 +13,7 @@ use cli_base::{
     tracking::{
         advice, blocked,
         follow::{self, Selection},
-        status, task_reports,
+        provenance, status, task_reports,
     },
     view::{
         self,
@@ -295,5 +295,6 @@ pub async fn report_end(job: &Job, grid: &client::Grid, context: &Context) -> Re
     missing_file::hint(job, grid, context).await;
     missing_terminal::hint(job, grid, context).await;
     advice::tell(job, grid, context).await;
+    provenance::tell(job, grid, context).await;
     Ok(Outcome::of_job(job).exit_code())
 }

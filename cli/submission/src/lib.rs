@@ -29,6 +29,7 @@ mod rows;
 pub mod sbatch;
 mod script;
 pub mod send;
+pub mod sent_files;
 pub mod stdin;
 mod task_files;
 mod upload;

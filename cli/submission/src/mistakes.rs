@@ -79,6 +79,26 @@ pub fn job_file_without_flag(script: Option<&Script>, command: &[String]) -> Opt
     })
 }
 
+/// The warning for outputs of a task that starts elsewhere, unless it knows the way to its own directory.
+pub fn outputs_with_chdir(spec: &JobSpec) -> Option<String> {
+    if spec.chdir.is_empty() || spec.outputs.is_empty() {
+        return None;
+    }
+
+    let script = String::from_utf8_lossy(&spec.script);
+    let words = spec.command.iter().chain(spec.env.values());
+    let mut texts = words.map(String::as_str).chain([&*script]);
+    if texts.any(|text| text.contains("MILLGRID_WORK")) {
+        return None;
+    }
+
+    Some(
+        "warning: `--out` collects files from the task's own directory, not from that of `--chdir`; have the task write or \
+         copy them to `$MILLGRID_WORK`"
+            .to_owned(),
+    )
+}
+
 fn has_job_table(text: &[u8]) -> bool {
     let table = str::from_utf8(text)
         .ok()

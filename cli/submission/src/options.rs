@@ -191,11 +191,11 @@ job_options! {
         #[schemars(description = "Maps a glob to `true` for the grid's place for results, or to the S3 prefix that receives the matching files")]
         out: Vec<Output> => outputs,
         /// Add an output that may match no files; without a value, make all outputs optional
-        #[arg(long, env = "MILLGRID_SUBMIT_OUT_OPTIONAL", hide_env = true, value_name = "GLOB=PREFIX", num_args = 0..=1, default_missing_value = "", help_heading = "Inputs and outputs")]
+        #[arg(long, env = "MILLGRID_SUBMIT_OUT_OPTIONAL", hide_env = true, value_name = "GLOB[=PREFIX]", num_args = 0..=1, default_missing_value = "", help_heading = "Inputs and outputs")]
         #[serde(skip)]
         out_optional: Vec<String>,
         /// Add an output that is uploaded while the task runs and published when it succeeds; without a value, stream all outputs
-        #[arg(long, env = "MILLGRID_SUBMIT_OUT_STREAM", hide_env = true, value_name = "GLOB=PREFIX", num_args = 0..=1, default_missing_value = "", help_heading = "Inputs and outputs")]
+        #[arg(long, env = "MILLGRID_SUBMIT_OUT_STREAM", hide_env = true, value_name = "GLOB[=PREFIX]", num_args = 0..=1, default_missing_value = "", help_heading = "Inputs and outputs")]
         #[serde(skip)]
         out_stream: Vec<String>,
         /// Save this directory every TIME and when the task is stopped, and restore it for the next attempt [default: every 5m]

@@ -20,7 +20,7 @@ use proto::v1::{
 use super::{
     archive::Archives,
     build::{Former, PendingDependency, PreparedJob},
-    costs, placeholders, planning, task_files, upload,
+    costs, placeholders, planning, sent_files, task_files, upload,
 };
 
 /// The first version of the rules that knows `JobSpec.task_files`.
@@ -205,9 +205,11 @@ async fn complete(
         .map(|prepared| (&mut prepared.spec, mem::take(&mut prepared.sources)));
     let mut archives = Archives::pack(specs_and_sources, context)?;
 
-    for prepared in jobs {
+    for prepared in jobs.iter_mut() {
         add_task_files(prepared, &mut archives, grid, context).await?;
     }
+
+    sent_files::remember(jobs);
     Ok(archives)
 }
 

@@ -162,6 +162,8 @@ pub enum Feature {
     SharedLimitPreemption,
     /// A `job:` input may get a superseded result, and that result records how its task's rerun has ended.
     ReadableSuperseded,
+    /// A manifest labels unchanged inputs and names its provenance. A retry may discard checkpoints.
+    Provenance,
     /// A worker with a faulty GPU gets no tasks with GPUs, and its pool learns nothing from it.
     GpuFaults,
     /// An attempt keeps its use of its GPUs.
@@ -227,6 +229,7 @@ impl Feature {
             | Self::OwnExitCodes => 10,
             Self::Exits
             | Self::SharedLimitPreemption
+            | Self::Provenance
             | Self::ReadableSuperseded
             | Self::GpuFaults
             | Self::Stalls

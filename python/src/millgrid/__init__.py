@@ -52,6 +52,7 @@ from ._jobs import Job
 from ._logs import LogLine
 from ._plot import Plot
 from ._progress import notify, progress
+from ._provenance import InputVersion, Provenance
 from ._schedules import Schedule, ScheduleRun
 from ._spec import Needs, Options, Output, ProjectOptions
 from ._stragglers import Straggler
@@ -107,6 +108,7 @@ __all__ = [
     "IdentityError",
     "Infeasible",
     "InlineExecutor",
+    "InputVersion",
     "InterpreterDied",
     "InvalidArgument",
     "Job",
@@ -126,6 +128,7 @@ __all__ = [
     "Plot",
     "Progress",
     "ProjectOptions",
+    "Provenance",
     "Queue",
     "Reason",
     "Refused",

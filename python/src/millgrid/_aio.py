@@ -18,6 +18,7 @@ from ._flow import Flow
 from ._jobs import Job
 from ._logs import LogLine
 from ._plot import Plot
+from ._provenance import Provenance
 from ._schedules import Overlap, Schedule, ScheduleRun
 from ._stragglers import Straggler
 from ._views import Event, Explanation, JobInfo, OutputObject, Plan, Progress, Queue, Tasks, Worker
@@ -88,6 +89,12 @@ class AsyncJob:
     ) -> list[OutputObject]:
         """The objects that the job's tasks have published; see `Job.outputs`."""
         return await asyncio.to_thread(self.sync.outputs, indexes, revision=revision)
+
+    async def provenance(
+        self, indexes: str | int | range | None = None, *, revision: int | None = None
+    ) -> dict[int, Provenance]:
+        """What each task's outputs were made from; see `Job.provenance`."""
+        return await asyncio.to_thread(self.sync.provenance, indexes, revision=revision)
 
     async def fetch(
         self,

@@ -14,17 +14,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from . import _grammar as grammar
-from . import _change, _logs, _out_of_date, _watch
+from . import _change, _logs, _out_of_date, _provenance, _watch
 from ._errors import JobFailed, MillgridError, WaitTimeout
 from ._fetch.fetch import fetch
 from ._fetch.listing import JobFiles, Selection, written_files
 from ._notebook import in_notebook, job_html, live
 from ._notice import logger
 from ._plot import Plot
+from ._provenance import Provenance
 from ._redraws import last_lines
 from ._retry.change import change as retry_change
 from ._retry.dependents import Retries, Scope
 from ._retry.send import UNFINISHED
+from ._ship import output_directory
 from ._spec import Time
 from ._stragglers import Straggler, stragglers_in
 from ._text import one_line
@@ -156,7 +158,18 @@ class Job:
         files = JobFiles(self._client, job, Selection(_selection(indexes), revision=revision))
         found = sorted(map(OutputObject.of, files), key=lambda one: one.index)
         _out_of_date.warn(self._client._grid, job)
+        _provenance.warn(self._client._grid, job)
         return found
+
+    def provenance(
+        self, indexes: str | int | range | None = None, *, revision: int | None = None
+    ) -> dict[int, Provenance]:
+        """The versions of the inputs, and the checkpoint, from which each task's outputs were made, by its index.
+
+        The arguments are those of `outputs`.
+        """
+        selection = Selection(_selection(indexes), revision=revision)
+        return _provenance.of_tasks(self._client._grid, self.id, selection.ranges, selection.revision)
 
     def fetch(
         self,
@@ -237,12 +250,14 @@ class Job:
         if info.nodes:
             count = "" if info.failed_node is None else f" on node {info.failed_node}"
         message = f"job {self.id} ({info.name}) {info.state}: {why}{count}" + (f": {detail}" if detail else "")
-        for note in filter(None, (written_files(self._client, job), self._note(info))):
+        log_tail = self._tail(info)
+        notes = written_files(self._client, job), output_directory.advice(job.spec, log_tail), self._note(info)
+        for note in filter(None, notes):
             message += f"\n{one_line(note)}"
         error = JobFailed(message, hint="" if info.state == "skipped" else f"see `millgrid explain {self.id}`",
                           reason="JOB_FAILED")
         error.job_id, error.state, error.cause, error.exit_code = self.id, info.state, info.cause, info.exit_code
-        error.log_tail = self._tail(info)
+        error.log_tail = log_tail
         raise error
 
     def _note(self, info: JobInfo) -> str:
@@ -430,6 +445,7 @@ class Job:
         ship: str | os.PathLike[str] | None = None,
         image: str | None = None,
         env: Mapping[str, str] | None = None,
+        discard_checkpoint: bool = False,
         dependents: bool | Literal["skipped", "all"] = False,
     ) -> Job:
         """New attempts for ended tasks: all, some, or those that failed; with other resources if any are given.
@@ -444,10 +460,11 @@ class Job:
             ship: A directory in place of the shipped one. Without it, tasks run the code as it was last shipped.
             image: Another image.
             env: Variables to add or replace.
+            discard_checkpoint: Start the retried tasks from scratch, instead of resuming their checkpoints.
             dependents: Also retry the skipped tasks of your jobs that depend on this one. With `"all"`, also those that
                 had succeeded: they wait for this job again.
         Raises:
-            Denied: Only the job's owner may give `ship`, `image` or `env`.
+            Denied: Only the job's owner may give `ship`, `image`, `env` or `discard_checkpoint`.
             Conflict: One of the `dependents` can't run again, e.g. because it is running. Nothing was retried.
         """
         if failed and unfinished:
@@ -473,7 +490,7 @@ class Job:
         if time is not None:
             request.time_limit.CopyFrom(grammar.duration("time", time))
         before = self._get()
-        if (change := retry_change(self._client, before.spec, ship, image, env)).ListFields():
+        if (change := retry_change(self._client, before.spec, ship, image, env, discard_checkpoint)).ListFields():
             request.change.CopyFrom(change)
         retries.retry(before, request)
         if ship is None and any(archive.path == "." for archive in before.spec.archives):

@@ -145,6 +145,7 @@ impl Client {
             _ => Request::RetryJob(RetryJobRequest {
                 change: self.operations.is_multiple_of(2).then(|| JobChange {
                     env: [("FIX".to_owned(), id.clone())].into(),
+                    discard_checkpoint: self.operations.is_multiple_of(4),
                     ..JobChange::default()
                 }),
                 time_limit: self

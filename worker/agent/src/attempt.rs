@@ -11,6 +11,7 @@ pub(crate) mod job_outputs;
 pub(crate) mod launch;
 pub(crate) mod prefetch;
 pub(crate) mod prepare;
+pub(crate) mod provenance;
 pub(crate) mod record;
 pub(crate) mod reuse;
 pub(crate) mod row_table;

@@ -18,6 +18,7 @@ mod nodes;
 mod outputs;
 mod prefetches;
 mod preparation;
+mod provenance;
 mod reclaim;
 mod spawn;
 mod stalls;

@@ -93,13 +93,7 @@ impl Advice {
 
     /// The files that a task left when its outputs could not be published.
     pub fn left_files(task: &Task, paths: &[String]) -> Option<Self> {
-        let names = paths
-            .iter()
-            .take(SHOWN_FILES)
-            .map(|path| format!("`{}`", terminal::cut(path, NAME_WIDTH)));
-        let more =
-            (paths.len() > SHOWN_FILES).then(|| format!("and {} more", paths.len() - SHOWN_FILES));
-        let names = Vec::from_iter(names.chain(more)).join(", ");
+        let names = named_files(paths);
         let Task { job_id, index, .. } = task;
         (!paths.is_empty()).then(|| Self {
             finding: format!("task {job_id}.{index} wrote {names}; the files are kept for a day:"),
@@ -135,6 +129,17 @@ impl Advice {
             command: format!("millgrid retry {id}{tasks} --failed {option}"),
         }
     }
+}
+
+/// The first few paths in backticks, and the number of the others.
+pub fn named_files(paths: &[String]) -> String {
+    let names = paths
+        .iter()
+        .take(SHOWN_FILES)
+        .map(|path| format!("`{}`", terminal::cut(path, NAME_WIDTH)));
+    let more =
+        (paths.len() > SHOWN_FILES).then(|| format!("and {} more", paths.len() - SHOWN_FILES));
+    Vec::from_iter(names.chain(more)).join(", ")
 }
 
 /// The command that runs the rest of a failed job; `None` if the grid would refuse it.

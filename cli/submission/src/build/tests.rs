@@ -28,6 +28,32 @@ fn try_build(arguments: &[&str]) -> Result<PreparedJob, Failure> {
 }
 
 #[test]
+fn a_marked_output_needs_no_destination() {
+    for glob in ["plots/", "*.png", "no-such-plot.png"] {
+        let built = try_build(&["--out", "a", "--out-optional", glob, "--", "x"]).unwrap();
+        let [required, optional] = built.spec.outputs.as_slice() else {
+            panic!("{:?}", built.spec.outputs);
+        };
+
+        assert!(!required.optional);
+        assert_eq!(optional.glob, glob);
+        assert!(optional.optional);
+        assert!(optional.to_grid);
+    }
+}
+
+#[test]
+fn outputs_of_a_task_that_starts_elsewhere_get_a_warning() {
+    let is_warned = |command: &str| {
+        let built = try_build(&["--chdir", "/data", "--out", "f", "--", command]).unwrap();
+        built.notes.iter().any(|note| note.contains("`--chdir`"))
+    };
+
+    assert!(is_warned("touch f"));
+    assert!(!is_warned("touch $MILLGRID_WORK/f"));
+}
+
+#[test]
 fn options_become_a_spec() {
     let built = try_build(&[
         "--cpus",

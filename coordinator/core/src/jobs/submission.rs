@@ -65,6 +65,7 @@ pub(crate) fn admit_any_size(
     let owner = origin.map_or("", |origin| &origin.caller.name);
     check_rules_version(state, &spec)?;
 
+    spec.discarded_checkpoints.clear();
     spec.current_staging = uses_current_staging(state, &spec);
     let needs_syntax_marker = is_ambiguous_under_old_rules(state, &spec);
     let has_terminal = spec.terminal.is_some();
@@ -86,15 +87,11 @@ pub(crate) fn admit_any_size(
     if has_task_inputs {
         require_label(&mut job, proto::inputs::LABEL);
     }
-    if has_stall_limit {
+    if has_stall_limit || has_terminal {
         require_label(&mut job, proto::stall::LABEL);
     }
     if needs_syntax_marker {
         mark_current_syntax(&mut job);
-    }
-    if has_terminal {
-        // Workers got terminals in the same release as stall limits.
-        require_label(&mut job, proto::stall::LABEL);
     }
     Ok(job)
 }
@@ -127,7 +124,7 @@ fn check_rules_version(state: &State, spec: &JobSpec) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_field_is_known(state: &State, field: NewField) -> Result<(), Refusal> {
+pub(crate) fn check_field_is_known(state: &State, field: NewField) -> Result<(), Refusal> {
     let Some(message) = field.problem(state.rules_version()) else {
         return Ok(());
     };

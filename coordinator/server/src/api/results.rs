@@ -14,7 +14,7 @@ use proto::{
     internal::{
         AllowDeleteResultsRequest, FindResultsRequest, ResultPlace, call_request, call_response,
     },
-    results::copy_key,
+    results::{FAILED, copy_key, job_prefix},
     v1::{
         DeleteResultsRequest, DeleteResultsResponse, Folders, ListResultsRequest,
         ListResultsResponse, ResultFile,
@@ -24,7 +24,10 @@ use tonic::{Code, Extensions, Request, Response, Status};
 
 pub(super) use self::quota::UsageCache;
 use super::{Frontend, status, weighed};
-use crate::bucket::{Bucket, BucketError};
+use crate::{
+    bucket::{Bucket, BucketError},
+    cluster::prefix_lock::Claim,
+};
 
 const URL_LIFETIME: Duration = Duration::from_secs(3_600);
 /// The most files of each kind that one call deletes.
@@ -106,6 +109,13 @@ impl Frontend {
         let mut deleted = DeleteResultsResponse::default();
         if !place.failed.is_empty() {
             delete_some(&self.member.bucket, &place.failed, &mut deleted).await?;
+
+            // Attempts from before a restore left their files under another cluster id.
+            let former_clusters = Claim::read_former_clusters(&self.member.bucket).await;
+            for cluster in former_clusters.map_err(store_error)? {
+                let folder = job_prefix(FAILED, &place.owner, &cluster, job_id);
+                delete_some(&self.member.bucket, &folder, &mut deleted).await?;
+            }
         }
         if let Some(folder) = below_grid(&place) {
             delete_some(&self.member.bucket, folder, &mut deleted).await?;

@@ -1,4 +1,4 @@
-"""What a retry changes in a job: its project, image or variables."""
+"""What a retry changes in a job: its project, image or variables, and which checkpoints count."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from .._sweeps import BUILT_IN
 from .._text import one_line
 from .._warnings import Kind
 from .._wire import CALLS_VARIABLE, jobs
+from .stale import DISCARD_RULES
 
 if TYPE_CHECKING:
     from .._client import Client
@@ -27,6 +28,7 @@ def change(
     ship: str | os.PathLike[str] | None,
     image: str | None,
     env: Mapping[str, str] | None,
+    discard_checkpoint: bool = False,
 ) -> jobs.JobChange:
     """Checks the options, and uploads the project."""
     if image is not None and not (isinstance(image, str) and image):
@@ -37,6 +39,11 @@ def change(
         raise refuse("ship", "a retry takes only a directory", "for other modules, submit a new job")
     changed = jobs.JobChange(image=image, env=dict(needs({}, "", env or {}).env))
     _warn_of_lost_columns(changed, old)
+    if discard_checkpoint:
+        client._grid.require_rules("discard_checkpoint", DISCARD_RULES)
+        changed.discard_checkpoint = old.HasField("checkpoint")
+        if not changed.discard_checkpoint:
+            logger.warning("millgrid: the job has no checkpoint to discard")
     if ship is not None:
         _add_project(changed, client, old, ship)
     return changed

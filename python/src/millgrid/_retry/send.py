@@ -9,6 +9,7 @@ from .._grid import Grid
 from .._notice import logger
 from .._text import counted
 from .._wire import LIST_TASKS, RETRY_JOB, REVISION_RULES, jobs, request_id
+from . import stale
 
 #: The states of the tasks that `unfinished` selects.
 UNFINISHED = (jobs.TASK_STATE_FAILED, jobs.TASK_STATE_CANCELLED, jobs.TASK_STATE_SKIPPED)
@@ -20,10 +21,15 @@ def send(grid: Grid, before: jobs.Job, request: jobs.RetryJobRequest) -> jobs.Jo
     """Retries a job that looked like `before` a moment ago, and warns if that supersedes results."""
     may_rerun_successes = not request.failed_only and not request.states
     revisions = _revisions_of_results(grid, before, request) if may_rerun_successes else []
+    warnings = stale.warnings(grid, before, request)
 
     if request.states and not grid.follows(REVISION_RULES):
-        return _send_by_pages(grid, before, request)
-    job = grid.call(RETRY_JOB, request)
+        job = _send_by_pages(grid, before, request)
+    else:
+        job = grid.call(RETRY_JOB, request)
+
+    for warning in warnings:
+        logger.warning("millgrid: %s", warning)
 
     if (rerun := before.tasks.succeeded - job.tasks.succeeded) > 0:
         fetches = " and ".join(f"`fetch(to, revision={revision})`" for revision in revisions)

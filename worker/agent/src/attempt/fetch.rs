@@ -18,6 +18,7 @@ use crate::{
         launch::Plan,
         prefetch::Prefetch,
         prepare::{AttemptPaths, Ready, stage_in_error, system},
+        provenance,
         secrets::SecretSources,
     },
     core_loop::Event,
@@ -27,7 +28,7 @@ use crate::{
     isolation::task_user::TaskUser,
     node::Place,
     stage::{
-        ResolvedOutput, StageFailure,
+        ResolvedOutput,
         staged_files::{FilledDirectory, ProjectFiles},
     },
 };
@@ -154,8 +155,7 @@ impl Fetch {
         };
 
         if needs_restore {
-            let restored = self.restore_checkpoint(work).await;
-            restored.map_err(stage_in_error)?;
+            self.restore_checkpoint(work).await?;
         }
         Ok(project)
     }
@@ -167,8 +167,8 @@ impl Fetch {
         project: ProjectFiles,
     ) -> Result<(), AttemptError> {
         let spec = self.plan.spec();
-        let may_resume = self.task.key.attempt > 1;
-        let checkpoint = spec.checkpoint.as_ref().filter(|_| may_resume);
+        let has_resumed = || provenance::read(&self.paths.directory.join(WORK)).resumed_attempt > 0;
+        let checkpoint = spec.checkpoint.as_ref().filter(|_| has_resumed());
 
         let task_user = self.paths.task_user.as_ref();
         let filled = FilledDirectory {
@@ -182,7 +182,7 @@ impl Fetch {
         noted.map_err(|error| system("note the task's staged files", &error))
     }
 
-    async fn restore_checkpoint(&self, work: &Path) -> Result<(), StageFailure> {
+    async fn restore_checkpoint(&self, work: &Path) -> Result<(), AttemptError> {
         let Some(checkpoint) = &self.plan.spec().checkpoint else {
             return Ok(());
         };
@@ -199,7 +199,15 @@ impl Fetch {
             .sources
             .stage
             .checkpoints(&self.paths.session_record, source);
-        checkpoints.restore(work, &checkpoint.path).await
+        let discarded = self.plan.spec().discarded_checkpoints.get(&source.ordinal);
+        let checkpoints = checkpoints.discarded_up_to(discarded.copied().unwrap_or_default());
+
+        let restored = checkpoints.restore(work, &checkpoint.path).await;
+        let Some(saved_by) = restored.map_err(stage_in_error)? else {
+            return Ok(());
+        };
+        let noted = provenance::note_resume(work, &self.task, saved_by, &self.sources.grid).await;
+        noted.map_err(|error| system("note the restored checkpoint", &error))
     }
 
     /// Gives the filled directory to the task's user.

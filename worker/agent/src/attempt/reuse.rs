@@ -277,6 +277,7 @@ fn significant_spec(task: &Task) -> Result<JobSpec, GrantError> {
     ) = Default::default();
     spec.reveal_reuse();
     spec.reuse_by_row = false;
+    spec.discarded_checkpoints.clear();
     // Of these files only the task's own count, as versions of its inputs.
     spec.task_files = None;
     if spec.current_staging {

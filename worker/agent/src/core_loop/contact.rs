@@ -172,6 +172,7 @@ impl Agent {
             saver.stop();
         }
         self.warn_of_checkpoint(key);
+        self.remark_on_resume(key, &mut exit);
 
         // Only the logs of attempts that the core holds are ever needed.
         if self.core.holds(&key) {

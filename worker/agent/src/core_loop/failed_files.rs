@@ -7,7 +7,7 @@ use worker_core::{Input, Key};
 
 use super::{Agent, Event};
 use crate::{
-    attempt::cleanup::WORK,
+    attempt::{cleanup::WORK, record::Record},
     session::session_record::SessionRecord,
     stage::{ResolvedOutput, failed_files::FailedAttempt},
 };
@@ -23,36 +23,17 @@ pub(super) enum FailedNode {
 impl Agent {
     pub(super) fn keep_files(&mut self, key: Key, cause: Cause, exit_code: i32) {
         let done = move |note| Event::Input(Input::FilesKept { key, note });
-        let SessionRecord {
-            grid_prefix,
-            cluster_id,
-            ..
-        } = &self.session_record;
         let record = self.records.get(&key).filter(|record| {
             let is_requeued = !matches!(cause, Cause::StageOut | Cause::Cancelled | Cause::Stalled)
                 && exit_code != 0
                 && exit_code.cast_unsigned() == record.memo.requeue_exit;
-            !is_requeued && !record.memo.owner.is_empty() && !grid_prefix.is_empty()
+            !is_requeued
         });
-        let Some((memo, directory)) =
-            record.map(|record| (&record.memo, record.directory.join(WORK)))
-        else {
+        let attempt = record.and_then(|record| self.failed_attempt(key, record, cause));
+        let Some((record, attempt)) = record.zip(attempt) else {
             return self.at_once.push_back(done(String::new()));
         };
-        let of_job = results::job_prefix(results::FAILED, &memo.owner, cluster_id, key.job);
-        let attempt = FailedAttempt {
-            directory,
-            user: memo.ids(),
-            outputs: memo
-                .outputs
-                .iter()
-                .map(|output| ResolvedOutput::new(output, memo.current_staging))
-                .collect(),
-            start_ns: memo.start_ns,
-            keeps_others: cause == Cause::StageOut,
-            prefix: format!("{grid_prefix}{of_job}{}/{}/", memo.index, key.attempt),
-            labels: self.labels(key, memo.index),
-        };
+        let memo = &record.memo;
         let destinations = Arc::clone(&self.destinations);
         let owner = memo.owner.clone();
         let at_start = memo.quota;
@@ -71,5 +52,39 @@ impl Agent {
         let stage = self.stage.clone();
         let keep = async move { done(stage.keep_files(attempt, quota).await) };
         self.work_on(key, "has failed, and uploads its files", keep, false);
+    }
+
+    /// The files to keep of an attempt that ends for this cause; `None` if there is no place for them.
+    pub(super) fn failed_attempt(
+        &self,
+        key: Key,
+        record: &Record,
+        cause: Cause,
+    ) -> Option<FailedAttempt> {
+        let SessionRecord {
+            grid_prefix,
+            cluster_id,
+            ..
+        } = &self.session_record;
+        let memo = &record.memo;
+        if memo.owner.is_empty() || grid_prefix.is_empty() {
+            return None;
+        }
+
+        let of_job = results::job_prefix(results::FAILED, &memo.owner, cluster_id, key.job);
+        Some(FailedAttempt {
+            directory: record.directory.join(WORK),
+            user: memo.ids(),
+            outputs: memo
+                .outputs
+                .iter()
+                .map(|output| ResolvedOutput::new(output, memo.current_staging))
+                .collect(),
+            start_ns: memo.start_ns,
+            keeps_outputs: true,
+            keeps_others: cause == Cause::StageOut,
+            prefix: format!("{grid_prefix}{of_job}{}/{}/", memo.index, key.attempt),
+            labels: self.labels(key, memo.index),
+        })
     }
 }

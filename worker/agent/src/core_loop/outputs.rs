@@ -54,13 +54,14 @@ impl Agent {
         };
         let reuse_key = memo.reuse_key.clone();
         let not_reused = memo.not_reused.clone();
+        let sequel = self.upload_sequel(key, record);
 
         let work = async move {
             let result = match upload.run().await {
                 Ok(manifest) => Ok(Manifest {
                     reuse_key,
                     not_reused,
-                    ..manifest
+                    ..Box::pin(sequel.run(manifest)).await
                 }),
                 Err(failure) => Err(prepare::staging(Cause::StageOut, failure)),
             };

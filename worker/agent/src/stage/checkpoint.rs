@@ -40,6 +40,8 @@ pub struct Checkpoints {
     /// `s3://bucket/prefix/`; absent in a grid without storage.
     url: Option<String>,
     attempt: u32,
+    /// The last attempt whose checkpoints a retry has discarded; 0: none.
+    discarded_attempt: u32,
 }
 
 /// A task's folder that is saved.
@@ -67,14 +69,23 @@ impl Stage {
             stage: self.clone(),
             url: (!grid_prefix.is_empty()).then_some(url),
             attempt: key.attempt,
+            discarded_attempt: 0,
         }
     }
 }
 
 impl Checkpoints {
+    /// Has [`Self::restore`] leave out the checkpoints of this attempt and of earlier ones.
+    pub fn discarded_up_to(self, discarded_attempt: u32) -> Self {
+        Self {
+            discarded_attempt,
+            ..self
+        }
+    }
+
     /// Makes the folder `path` below `work`, before the task starts. The newest checkpoint of an earlier attempt, if there
-    /// is one, replaces whatever inputs have put there.
-    pub async fn restore(&self, work: &Path, path: &str) -> Result<(), StageFailure> {
+    /// is one, replaces whatever inputs have put there. Returns the number of that attempt.
+    pub async fn restore(&self, work: &Path, path: &str) -> Result<Option<u32>, StageFailure> {
         let unusable = |why: &str| {
             StageFailure::permanent(SUBJECT, format!("`{path}` {why}; choose another directory"))
         };
@@ -88,8 +99,12 @@ impl Checkpoints {
         }
         // A first attempt asks too: a worker without access says so now, and not after hours of work.
         let Some(newest) = self.before(&name(self.attempt, 0)).await?.pop() else {
-            return Ok(());
+            return Ok(None);
         };
+        let saved_by = attempt_of(&newest.key);
+        if saved_by.is_some_and(|attempt| attempt <= self.discarded_attempt) {
+            return Ok(None);
+        }
         let disk = |error: io::Error| StageFailure::of_disk(&newest.to_string(), &error);
         let spool = work.with_file_name("checkpoint.tar");
         let file = Arc::new(files::create(&spool, 0o600).map_err(disk)?);
@@ -114,7 +129,8 @@ impl Checkpoints {
             .await
             .map_err(io::Error::other)
             .and_then(|unpacked| unpacked)
-            .map_err(disk)
+            .map_err(disk)?;
+        Ok(saved_by)
     }
 
     /// Stores the folder as it is now, and deletes older checkpoints. Nothing is stored of a folder that is empty, or whose
@@ -244,6 +260,12 @@ impl Checkpoints {
 
 fn name(attempt: u32, boottime_ms: u64) -> String {
     format!("{attempt:010}-{boottime_ms:015}.tar")
+}
+
+/// The attempt that saved the checkpoint with this key.
+fn attempt_of(key: &str) -> Option<u32> {
+    let (attempt, _) = key.rsplit('/').next()?.split_once('-')?;
+    attempt.parse().ok()
 }
 
 fn is_before(key: &str, name: &str) -> bool {

@@ -46,6 +46,8 @@ pub struct FailedAttempt {
     pub outputs: Vec<ResolvedOutput>,
     /// Files that last changed before this time were staged, and are left out.
     pub start_ns: i64,
+    /// Whether files that match an output are kept. Those of a successful attempt are published instead.
+    pub keeps_outputs: bool,
     /// Whether files that match no output are kept too.
     pub keeps_others: bool,
     /// The attempt's prefix, to which each file's path is appended.
@@ -103,9 +105,11 @@ impl Stage {
             .filter(|done| ready(done.is_ok()))
             .count();
         let kept = Limit::new(OUTAGE_TIMEOUT).apply(kept).await;
-        let files = format!("{count} file{} kept", if count == 1 { "" } else { "s" });
+        // A job shows one task's note for a whole group of failures, so a count must say whose it is.
+        let plural = if count == 1 { "" } else { "s" };
+        let files = format!("{count} file{plural} of task {} kept", attempt.labels.index);
         let amount = match (kept == count, is_limited) {
-            (true, _) => files,
+            (true, _) => "files kept".to_owned(),
             (false, true) => format!(
                 "{kept} of {files} (room for {FAILED_FILES} files and {} MiB)",
                 space >> 20
@@ -156,7 +160,11 @@ impl FailedAttempt {
                 .filter(|file| file.is_file() && files::changed_at(file) >= start)?;
             let path = self.path_of(&entry).to_str()?;
             let is_other = !globs.iter().any(|glob| glob.names(Path::new(path)));
-            let is_wanted = !is_other || (self.keeps_others && !path.contains("__pycache__/"));
+            let is_wanted = if is_other {
+                self.keeps_others && !path.contains("__pycache__/")
+            } else {
+                self.keeps_outputs
+            };
             is_wanted.then(|| Candidate {
                 is_other,
                 is_hidden: path.split('/').any(|name| name.starts_with('.')),

@@ -1,7 +1,7 @@
 //! Uploads a task's outputs without making them visible yet.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -66,7 +66,7 @@ impl Stage {
         let Selection {
             files: selected,
             unwritten_count,
-            unchanged_input_count,
+            unchanged_inputs,
         } = select_files(
             directory.to_owned(),
             user.clone(),
@@ -102,7 +102,10 @@ impl Stage {
         let mut entries = Vec::new();
         while let Some(uploaded) = uploads.next().await {
             match uploaded {
-                Ok(entry) => entries.push(entry),
+                Ok(mut entry) => {
+                    entry.unchanged_input = unchanged_inputs.contains(&entry.path);
+                    entries.push(entry);
+                }
                 Err(failure) => {
                     drop(uploads);
                     self.take_back_after_failure(entries, job, grid_prefix)
@@ -124,7 +127,6 @@ impl Stage {
         }
         stored.map(|manifest| v1::Manifest {
             unwritten_count,
-            unchanged_input_count,
             ..manifest
         })
     }
@@ -231,8 +233,8 @@ struct Selection {
     files: Vec<Selected>,
     /// The number of the project's files that match an output too, but weren't written by the task.
     unwritten_count: u32,
-    /// The number of `files` that are inputs, as they were staged.
-    unchanged_input_count: u32,
+    /// The paths of the `files` that are inputs, as they were staged.
+    unchanged_inputs: BTreeSet<String>,
 }
 
 /// Finds the files to upload, on a blocking thread and as the task's user. See [`EarlierUploads::node_start`].
@@ -250,12 +252,12 @@ async fn select_files(
         if let Some(start) = node_start {
             selected.retain(|file| !was_staged(&directory.join(&file.path), start));
         }
-        let unchanged_input_count = staged.count_inputs(&directory, &selected);
+        let unchanged_inputs = staged.unchanged_inputs(&directory, &selected);
 
         Ok::<_, StageFailure>(Selection {
             files: selected,
             unwritten_count: unwritten_count as u32,
-            unchanged_input_count: unchanged_input_count as u32,
+            unchanged_inputs,
         })
     });
     walk.await

@@ -1,5 +1,5 @@
 //! The files that match an output before the task starts. Unless the task changes it, a file of the shipped project is
-//! not among its outputs, and an input is published but counted.
+//! not among its outputs, and an input is published but labelled.
 //!
 //! A file's time alone can't tell, because a task may make an output by moving or linking a staged file, or its directory.
 //! The files are therefore noted by path before the start, in the attempt's directory, where a restarted agent finds them.
@@ -215,10 +215,11 @@ impl StagedFiles {
         Ok(unwritten.len())
     }
 
-    /// The number of these files that are inputs, and that the task hasn't changed.
-    pub(super) fn count_inputs(&self, work: &Path, selected: &[Selected]) -> usize {
+    /// The paths of those of these files that are inputs, and that the task hasn't changed.
+    pub(super) fn unchanged_inputs(&self, work: &Path, selected: &[Selected]) -> BTreeSet<String> {
         let is_input = |file: &&Selected| self.is_unchanged(work, file, Origin::Input);
-        selected.iter().filter(is_input).count()
+        let inputs = selected.iter().filter(is_input);
+        inputs.map(|file| file.path.clone()).collect()
     }
 
     fn is_unchanged(&self, work: &Path, file: &Selected, origin: Origin) -> bool {
@@ -305,7 +306,7 @@ mod tests {
         if let Err(failure) = staged.leave_out_project(&work, &outputs, &mut selected) {
             return failure.detail;
         }
-        let inputs = staged.count_inputs(&work, &selected);
+        let inputs = staged.unchanged_inputs(&work, &selected).len();
         let paths = Vec::from_iter(selected.into_iter().map(|file| file.path));
         format!("{} ({inputs})", paths.join(" "))
     }

@@ -133,6 +133,7 @@ impl Stage {
         gate.open();
         self.stage_in_after(&gate, directory, inputs, grid_prefix, owner)
             .await
+            .map(drop)
     }
 }
 

@@ -67,6 +67,7 @@ impl Stage {
             checksum: checksum_of(&parts),
             upload_id: upload.keep(),
             part_etags: parts.into_iter().map(|part| part.etag).collect(),
+            unchanged_input: false,
         })
     }
 

@@ -352,12 +352,12 @@ async fn a_failed_attempt_keeps_what_it_wrote_with_matching_files_first() {
         (
             false,
             99,
-            "1 file kept for `millgrid job fetch 7 --failed`",
+            "files kept for `millgrid job fetch 7 --failed`",
             "res/z",
         ),
-        (true, 10, "3 files kept for", "large other res/z"),
-        (true, 6, "2 of 3 files kept (room for", "other res/z"),
-        (true, 0, "0 of 3 files kept", ""),
+        (true, 10, "files kept for", "large other res/z"),
+        (true, 6, "2 of 3 files of task", "other res/z"),
+        (true, 0, "0 of 3 files of task", ""),
     ] {
         let prefix = format!("{PREFIX}failed/{space}/");
         let outputs = vec![results(7)];
@@ -366,6 +366,7 @@ async fn a_failed_attempt_keeps_what_it_wrote_with_matching_files_first() {
             user: TaskIds::default(),
             outputs,
             start_ns,
+            keeps_outputs: true,
             keeps_others,
             prefix: prefix.clone(),
             labels: labels(1),
