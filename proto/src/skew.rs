@@ -3,7 +3,7 @@
 //! The version of a grid's rules rises only when all its coordinators know the next one, so it tells which fields are
 //! safe. Each field states its version in `spec.proto`.
 
-use crate::v1::{CancelJobRequest, JobSpec, RetryJobRequest, SetJobRequest};
+use crate::v1::{CancelJobRequest, DependencyCondition, JobSpec, RetryJobRequest, SetJobRequest};
 
 /// A field's path, its version, and whether a job uses it.
 type Row = (&'static str, u32, fn(&JobSpec) -> bool);
@@ -28,11 +28,27 @@ impl NewField {
     /// The hint of a refusal.
     pub const HINT: &str = "upgrade all coordinators, or submit the job without it";
 
+    /// The dependency condition `UNSUCCESSFUL`. Older releases know its field, but not this value.
+    pub const AFTER_UNSUCCESSFUL: Self = Self {
+        name: "after.condition",
+        rules: 11,
+    };
+
     /// The newest field that a job uses; `None` if every release would run the job as it is written.
     pub fn of(spec: &JobSpec) -> Option<Self> {
-        NEWEST_FIRST
+        let field = NEWEST_FIRST
             .iter()
-            .find_map(|&(name, rules, is_used)| is_used(spec).then_some(Self { name, rules }))
+            .find_map(|&(name, rules, is_used)| is_used(spec).then_some(Self { name, rules }));
+
+        let mut conditions = spec.after.iter().map(|dependency| dependency.condition());
+        let condition = conditions
+            .any(|condition| condition == DependencyCondition::Unsuccessful)
+            .then_some(Self::AFTER_UNSUCCESSFUL);
+
+        condition
+            .into_iter()
+            .chain(field)
+            .max_by_key(|new| new.rules)
     }
 
     /// A field of a retry that older releases don't know.

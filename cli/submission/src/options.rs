@@ -215,6 +215,10 @@ job_options! {
         #[arg(long, env = "MILLGRID_SUBMIT_AFTER_FAILED", hide_env = true, value_name = "JOB,...", value_delimiter = ',', help_heading = "Dependencies")]
         #[serde(skip)]
         after_failed: Vec<JobRef>,
+        /// The jobs that must end without success, from Slurm's `afternotok` or a job file
+        #[arg(skip)]
+        #[serde(skip)]
+        after_unsuccessful: Vec<JobRef>,
         /// Start after a job has ended with one of these exit codes (0 is success); may be repeated
         #[arg(long, env = "MILLGRID_SUBMIT_AFTER_EXIT", hide_env = true, value_parser = numbers::after_exit, value_name = "JOB=CODE,...", help_heading = "Dependencies")]
         #[serde(skip)]

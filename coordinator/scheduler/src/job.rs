@@ -260,6 +260,7 @@ impl Edge {
             On::Any => true,
             On::Success | On::Element | On::Unspecified => ended == JobState::Succeeded,
             On::Failure => ended == JobState::Failed,
+            On::Unsuccessful => ended != JobState::Succeeded,
             On::ExitCode => by_code(),
         };
         if met {
@@ -274,6 +275,7 @@ impl Edge {
         match self.condition {
             DependencyCondition::Any => "the end".to_owned(),
             DependencyCondition::Failure => "the failure".to_owned(),
+            DependencyCondition::Unsuccessful => "the failure or cancellation".to_owned(),
             DependencyCondition::ExitCode => {
                 let codes: Vec<String> = self.exit_codes.iter().map(ToString::to_string).collect();
                 format!("the exit code {}", codes.join(" or "))

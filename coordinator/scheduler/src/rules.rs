@@ -26,6 +26,7 @@
 //!   under shared limits, an allowance for children beyond a budget, and commands' own exit codes.
 //! - **11**: evictions that make room under a shared limit, and superseded results that stay readable for `job:` inputs.
 //!   Faults of workers' GPUs, and each attempt's use of its GPUs.
+//!   Dependencies on any end but success.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
@@ -162,6 +163,8 @@ pub enum Feature {
     SharedLimitPreemption,
     /// A `job:` input may get a superseded result, and that result records how its task's rerun has ended.
     ReadableSuperseded,
+    /// A job may wait for another to fail, be cancelled or be skipped.
+    AfterUnsuccessful,
     /// A worker with a faulty GPU gets no tasks with GPUs, and its pool learns nothing from it.
     GpuFaults,
     /// An attempt keeps its use of its GPUs.
@@ -224,6 +227,7 @@ impl Feature {
             | Self::Parking
             | Self::OwnExitCodes => 10,
             Self::Exits
+            | Self::AfterUnsuccessful
             | Self::SharedLimitPreemption
             | Self::ReadableSuperseded
             | Self::GpuFaults

@@ -243,6 +243,11 @@ fn spec(id: &str, jobs: &[u64], random: &mut Random) -> JobSpec {
         // `Element` needs arrays of equal size, which happens only by chance; a refusal is a useful test too.
         let condition = [On::Success, On::Any, On::Failure, On::ExitCode, On::Element]
             [random.below(5) as usize];
+        // This takes no random number, so that the seeds which tests keep have the same faults.
+        let condition = match condition {
+            On::Failure if tasks.is_multiple_of(2) => On::Unsuccessful,
+            other => other,
+        };
         let exit_codes = if condition == On::ExitCode {
             vec![0, 1]
         } else {

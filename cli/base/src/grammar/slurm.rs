@@ -246,7 +246,7 @@ pub enum After {
     Success,
     /// `afterany`: the other job has ended.
     Any,
-    /// `afternotok`: the other job has failed.
+    /// `afternotok`: the other job has failed, or was cancelled or skipped.
     Failure,
     /// `aftercorr`: the task at the same place has succeeded.
     Element,

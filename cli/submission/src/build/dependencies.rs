@@ -32,6 +32,10 @@ impl Dependencies {
             (&options.after, DependencyCondition::Success),
             (&options.after_any, DependencyCondition::Any),
             (&options.after_failed, DependencyCondition::Failure),
+            (
+                &options.after_unsuccessful,
+                DependencyCondition::Unsuccessful,
+            ),
             (&options.after_element, DependencyCondition::Element),
         ];
         for (jobs, condition) in conditions {

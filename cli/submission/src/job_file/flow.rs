@@ -218,6 +218,7 @@ fn wait_for(options: &mut Options, job: JobRef, after: &After) {
     match after.condition {
         DependencyCondition::Any => options.after_any.push(job),
         DependencyCondition::Failure => options.after_failed.push(job),
+        DependencyCondition::Unsuccessful => options.after_unsuccessful.push(job),
         DependencyCondition::Element => options.after_element.push(job),
         DependencyCondition::ExitCode => options.after_exit.push(AfterExit {
             job,

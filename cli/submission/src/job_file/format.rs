@@ -87,7 +87,8 @@ pub struct JobTable {
     #[serde(with = "One::<Tasks>")]
     #[schemars(extend("x-option" = "array"))]
     pub array: Option<ArrayOptions>,
-    /// The jobs to wait for, by `id` or job number, each with a condition: `success`, `any`, `failed`, `element` or
+    /// The jobs to wait for, by `id` or job number, each with a condition: `success`, `any`, `failed`,
+    /// `unsuccessful` (failed, cancelled or skipped), `element` or
     /// `{ exit_code = [3, 4] }`. Like the `--after` options.
     #[serde(with = "Table::<OneOrMore<Condition>>")]
     pub after: Vec<After>,
@@ -165,10 +166,11 @@ pub struct After {
     pub exit_codes: Vec<u32>,
 }
 
-const CONDITIONS: [(&str, DependencyCondition); 4] = [
+const CONDITIONS: [(&str, DependencyCondition); 5] = [
     ("success", DependencyCondition::Success),
     ("any", DependencyCondition::Any),
     ("failed", DependencyCondition::Failure),
+    ("unsuccessful", DependencyCondition::Unsuccessful),
     ("element", DependencyCondition::Element),
 ];
 
@@ -189,8 +191,8 @@ impl EntryForm for Condition {
     type Entry = After;
 
     fn parse_entry(self, job: &str) -> Result<Vec<After>, Malformed> {
-        const UNKNOWN: &str = "unknown dependency condition; expected one of \"success\", \"any\", \"failed\", \"element\" \
-            and { exit_code = [3] }";
+        const UNKNOWN: &str = "unknown dependency condition; expected one of \"success\", \"any\", \"failed\", \
+            \"unsuccessful\", \"element\" and { exit_code = [3] }";
         let (condition, exit_codes) = match self {
             Self::List(all) => return OneOrMore::List(all).parse_entry(job),
             Self::Table { exit_code } => (DependencyCondition::ExitCode, exit_code.parse()?),

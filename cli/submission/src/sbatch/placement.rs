@@ -3,10 +3,12 @@
 use cli_base::failure::Failure;
 use proto::{
     constraint::WORKER_LABEL,
-    limits, template,
+    limits,
+    skew::NewField,
+    template,
     v1::{
-        Capacity, Constraint, Dependency, DependencyCondition, GetQueueRequest, JobSpec, JobState,
-        ListJobsRequest, ListPoolsRequest, PlanJobsRequest, Worker,
+        Capacity, Constraint, Dependency, DependencyCondition, GetHistoryRequest, GetQueueRequest,
+        JobSpec, JobState, ListJobsRequest, ListPoolsRequest, PlanJobsRequest, Worker,
     },
 };
 use tonic::Code;
@@ -92,6 +94,7 @@ impl Placement {
         } else if self.singleton {
             wait_for_namesakes(spec, grid).await?;
         }
+        notes.extend(narrow_afternotok(spec, grid).await?);
         variables::refresh(spec);
         Ok(notes)
     }
@@ -245,6 +248,31 @@ fn whole_machine(spec: &JobSpec, machines: &[Capacity]) -> Option<Capacity> {
         )
     };
     machines.iter().filter(fits).max_by_key(rank).copied()
+}
+
+/// Turns `afternotok` into a wait for a failure if the grid is too old for it, and returns a note that says so.
+async fn narrow_afternotok(
+    spec: &mut JobSpec,
+    grid: &client::Grid,
+) -> Result<Option<String>, Failure> {
+    let is_afternotok =
+        |dependency: &Dependency| dependency.condition() == DependencyCondition::Unsuccessful;
+    if !spec.after.iter().any(is_afternotok) {
+        return Ok(None);
+    }
+
+    let history = grid.jobs().history(GetHistoryRequest {}).await?;
+    if history.rules_version >= NewField::AFTER_UNSUCCESSFUL.rules {
+        return Ok(None);
+    }
+
+    for dependency in &mut spec.after {
+        if is_afternotok(dependency) {
+            dependency.set_condition(DependencyCondition::Failure);
+        }
+    }
+    let note = "until all coordinators are upgraded, `afternotok` starts a job after a failure, but not after a cancel";
+    Ok(Some(note.to_owned()))
 }
 
 /// Makes a job wait for the end of the caller's unfinished jobs of the same name, the newest first.

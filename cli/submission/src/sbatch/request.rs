@@ -96,7 +96,8 @@ impl Request {
                 .collect()
         };
         (options.after, options.after_any) = (of(After::Success), of(After::Any));
-        (options.after_failed, options.after_element) = (of(After::Failure), of(After::Element));
+        (options.after_unsuccessful, options.after_element) =
+            (of(After::Failure), of(After::Element));
         let mut placement = Placement {
             partitions: read_list(given, "partition", partitions)?,
             nodes: read_list(given, "nodelist", hosts)?,

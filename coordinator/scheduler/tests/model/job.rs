@@ -155,6 +155,7 @@ impl Job {
             On::Success => self.state() == JobState::Succeeded,
             On::Any => true,
             On::Failure => self.state() == JobState::Failed,
+            On::Unsuccessful => self.state() != JobState::Succeeded,
             On::ExitCode => matches!(self.exit_code(), Some(0 | 3)),
             On::Element | On::Unspecified => return None,
         })

@@ -153,9 +153,14 @@ fn submit() -> impl Strategy<Value = Submit> {
     let sizes = (1..8u8, 1..3u8, 0..3u8, -1..2i8);
     let limits = (0..4u8, 0..3u8);
     let flags = (weighted(0.15), weighted(0.3), weighted(0.1));
-    let on = (0..5u8).prop_map(|on| {
-        [On::Success, On::Any, On::Failure, On::ExitCode, On::Element][usize::from(on)]
-    });
+    let on = prop::sample::select(vec![
+        On::Success,
+        On::Any,
+        On::Failure,
+        On::Unsuccessful,
+        On::ExitCode,
+        On::Element,
+    ]);
     let after = prop::collection::vec((0..4u8, on), 0..3);
     let needs = (weighted(0.3), 0..3u8, 0..3u8, ANY, weighted(0.3));
     let seldom = || prop_oneof![4 => Just(0u8), 1 => 1..30u8];

@@ -148,6 +148,9 @@ impl Oracle {
                 DependencyCondition::Any
                 | DependencyCondition::Failure
                 | DependencyCondition::ExitCode => is_over(parent.state()),
+                DependencyCondition::Unsuccessful => {
+                    is_over(parent.state()) && parent.state() != JobState::Succeeded
+                }
                 DependencyCondition::Unspecified => true,
             };
             if !met {

@@ -43,6 +43,7 @@ export function condition({ condition, exitCodes }: { condition: DependencyCondi
   const texts: Partial<Record<DependencyCondition, string>> = {
     [DependencyCondition.ANY]: "any result",
     [DependencyCondition.FAILURE]: "on failure",
+    [DependencyCondition.UNSUCCESSFUL]: "unless it succeeds",
     [DependencyCondition.EXIT_CODE]: `on exit code ${exitCodes.join(", ")}`,
     [DependencyCondition.ELEMENT]: "task by task",
   };

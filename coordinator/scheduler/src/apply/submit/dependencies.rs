@@ -6,7 +6,7 @@ use proto::{
     v1::{DependencyCondition, JobState},
 };
 
-use crate::{Rejection, State, apply::dependencies::state_word, limits};
+use crate::{Feature, Rejection, State, apply::dependencies::state_word, limits};
 
 /// The highest exit code of a process.
 const MAX_EXIT_CODE: u32 = 255;
@@ -30,6 +30,10 @@ impl State {
 
         for dependency in &job.after {
             admit_condition(dependency)?;
+            if dependency.condition() == DependencyCondition::Unsuccessful {
+                self.admit_since(Feature::AfterUnsuccessful.since())?;
+            }
+
             let awaited_size = self.admit_awaited_job(dependency, earlier_sizes)?;
 
             if dependency.condition() == DependencyCondition::Element

@@ -221,6 +221,7 @@ pub fn submission(text: &str) -> JobSubmission {
         ("after", DependencyCondition::Success),
         ("after-any", DependencyCondition::Any),
         ("after-failed", DependencyCondition::Failure),
+        ("after-unsuccessful", DependencyCondition::Unsuccessful),
         ("after-exit", DependencyCondition::ExitCode),
         ("after-element", DependencyCondition::Element),
     ] {
