@@ -8,3 +8,4 @@ pub mod names;
 pub mod oidc;
 pub mod s3;
 pub mod tunnel;
+pub mod worker_names;

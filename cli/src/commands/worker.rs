@@ -1,6 +1,10 @@
 //! `millgrid worker`
 
-use cli_base::{connection::context::Context, failure::Failure, view::worker::Worker};
+use cli_base::{
+    connection::{context::Context, worker_names},
+    failure::Failure,
+    view::{output, worker::Worker},
+};
 use proto::v1::{CordonWorkerRequest, DrainWorkerRequest, GetWorkerRequest, UncordonWorkerRequest};
 
 /// The verbs of worker.
@@ -38,7 +42,7 @@ pub enum Verb {
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Names {
-    /// Worker names
+    /// Worker names, or host names that have one worker each
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
@@ -46,74 +50,105 @@ pub struct Names {
 /// Lists and shows workers, and says which get tasks.
 pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     let grid = context.grid()?;
-    let mut rows = Vec::new();
-    match verb {
-        Verb::Ls => {
-            return context.output.rows(
-                &grid
-                    .workers()
-                    .all()
-                    .await?
-                    .iter()
-                    .map(Worker::from)
-                    .collect::<Vec<_>>(),
-            );
+
+    let changed = match verb {
+        Verb::Ls => return list(&grid, context).await,
+        Verb::Show(names) => return show(&names, &grid, context).await,
+        Verb::Drain { names, reason } => {
+            drain(&names, &reason.unwrap_or_default(), &grid, context).await?
         }
-        Verb::Show(Names { names }) => {
-            for name in names {
-                rows.push(Worker::from(
-                    &grid.workers().get(GetWorkerRequest { name }).await?,
-                ));
-            }
-            context.output.named(&rows)?;
-            let mut sandboxes = rows
-                .iter()
-                .filter(|_| context.output.asked().is_none())
-                .filter_map(Worker::sandbox);
-            return sandboxes.try_for_each(|said| cli_base::view::output::line(&said));
+        Verb::Cordon { names, reason } => {
+            cordon(&names, &reason.unwrap_or_default(), &grid, context).await?
         }
-        Verb::Drain {
-            names: Names { names },
-            reason,
-        } => {
-            for name in names {
-                let reason = reason.clone().unwrap_or_default();
-                let request = DrainWorkerRequest {
-                    request_id: String::new(),
-                    name: name.clone(),
-                    reason,
-                };
-                rows.push(Worker::from(&grid.workers().drain(request).await?));
-                context.done(&format!("worker {name} gets no new tasks"));
-            }
-        }
-        Verb::Cordon {
-            names: Names { names },
-            reason,
-        } => {
-            for name in names {
-                let reason = reason.clone().unwrap_or_default();
-                let request = CordonWorkerRequest {
-                    request_id: String::new(),
-                    name: name.clone(),
-                    reason,
-                };
-                rows.push(Worker::from(&grid.workers().cordon(request).await?));
-                context.done(&format!(
-                    "worker {name} gets no new tasks until it is uncordoned"
-                ));
-            }
-        }
-        Verb::Uncordon(Names { names }) => {
-            for name in names {
-                let request = UncordonWorkerRequest {
-                    request_id: String::new(),
-                    name: name.clone(),
-                };
-                rows.push(Worker::from(&grid.workers().uncordon(request).await?));
-                context.done(&format!("worker {name} gets tasks again"));
-            }
-        }
+        Verb::Uncordon(names) => uncordon(&names, &grid, context).await?,
+    };
+    context.output.changed(&changed)
+}
+
+impl Names {
+    async fn resolve(&self, grid: &client::Grid) -> Result<Vec<String>, Failure> {
+        worker_names::resolve(grid, &self.names).await
     }
-    context.output.changed(&rows)
+}
+
+async fn list(grid: &client::Grid, context: &Context) -> Result<(), Failure> {
+    let workers = grid.workers().all().await?;
+    let rows: Vec<Worker> = workers.iter().map(Worker::from).collect();
+    context.output.rows(&rows)
+}
+
+async fn show(names: &Names, grid: &client::Grid, context: &Context) -> Result<(), Failure> {
+    let mut rows = Vec::new();
+    for name in names.resolve(grid).await? {
+        let worker = grid.workers().get(GetWorkerRequest { name }).await?;
+        rows.push(Worker::from(&worker));
+    }
+
+    context.output.named(&rows)?;
+    if context.output.asked().is_some() {
+        return Ok(());
+    }
+
+    let mut sandboxes = rows.iter().filter_map(Worker::sandbox);
+    sandboxes.try_for_each(|sandbox| output::line(&sandbox))
+}
+
+async fn drain(
+    names: &Names,
+    reason: &str,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<Vec<Worker>, Failure> {
+    let mut rows = Vec::new();
+    for name in names.resolve(grid).await? {
+        let request = DrainWorkerRequest {
+            request_id: String::new(),
+            name: name.clone(),
+            reason: reason.to_owned(),
+        };
+
+        rows.push(Worker::from(&grid.workers().drain(request).await?));
+        context.done(&format!("worker {name} gets no new tasks"));
+    }
+    Ok(rows)
+}
+
+async fn cordon(
+    names: &Names,
+    reason: &str,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<Vec<Worker>, Failure> {
+    let mut rows = Vec::new();
+    for name in names.resolve(grid).await? {
+        let request = CordonWorkerRequest {
+            request_id: String::new(),
+            name: name.clone(),
+            reason: reason.to_owned(),
+        };
+
+        rows.push(Worker::from(&grid.workers().cordon(request).await?));
+        context.done(&format!(
+            "worker {name} gets no new tasks until it is uncordoned"
+        ));
+    }
+    Ok(rows)
+}
+
+async fn uncordon(
+    names: &Names,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<Vec<Worker>, Failure> {
+    let mut rows = Vec::new();
+    for name in names.resolve(grid).await? {
+        let request = UncordonWorkerRequest {
+            request_id: String::new(),
+            name: name.clone(),
+        };
+
+        rows.push(Worker::from(&grid.workers().uncordon(request).await?));
+        context.done(&format!("worker {name} gets tasks again"));
+    }
+    Ok(rows)
 }

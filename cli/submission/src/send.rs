@@ -7,7 +7,10 @@ use std::{
 };
 
 use cli_base::{
-    connection::context::{self, Context},
+    connection::{
+        context::{self, Context},
+        worker_names,
+    },
     failure::Failure,
     grammar::{selector::JobRef, staging},
     local::user_state,
@@ -178,8 +181,8 @@ fn given_or_random(request_id: Option<String>) -> Result<String, Failure> {
     }
 }
 
-/// Fills in the IDs of named jobs, what is reused from earlier jobs, and the hashes of archives. Returns the
-/// packed archives, which are still to be uploaded.
+/// Fills in the IDs of named jobs, the full names of workers, what is reused from earlier jobs, and the hashes of archives.
+/// Returns the packed archives, which are still to be uploaded.
 async fn complete(
     jobs: &mut [PreparedJob],
     grid: &client::Grid,
@@ -199,6 +202,12 @@ async fn complete(
         get_former_specs(&former, &mut former_specs, grid).await?;
         reuse(&mut prepared.spec, &former, &former_specs)?;
     }
+
+    let constraints = jobs
+        .iter_mut()
+        .flat_map(|prepared| &mut prepared.spec.constraints)
+        .collect();
+    worker_names::resolve_constraints(grid, constraints).await?;
 
     let specs_and_sources = jobs
         .iter_mut()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import cached_property
 from html import escape
 from types import TracebackType
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from . import _config, _names
+from . import _config, _names, _worker_names
 from ._blobs import Blobs
 from ._budgets import Budget, BudgetWarnings
 from ._flow import Flow
@@ -162,6 +162,7 @@ class Client:
         return self._submit(spec, given)
 
     def _submit(self, spec: jobs.JobSpec, given: str | None = None) -> Job:
+        self._resolve_worker_names([spec])
         job = self._grid.call(SUBMIT_JOB, jobs.SubmitJobRequest(request_id=given or request_id(), spec=spec))
         self._budget_warnings.log(job.budget_warnings)
         return Job(self, job.id, job)
@@ -171,6 +172,7 @@ class Client:
         rest = _names.with_numbers(self._grid, options)
         rest.pop("request_id", None)
         spec = build(command, rest, self.settings.queue, self._blobs.store, Archives(self._grid, dry_run=True))
+        self._resolve_worker_names([spec])
         plan = self._grid.call(PLAN_JOBS, jobs.PlanJobsRequest(specs=[spec])).plans[0]
         self._budget_warnings.log(plan.budget_warnings)
         return Plan.of(plan)
@@ -283,6 +285,7 @@ class Client:
         request.request_id = request_id()
         options = _names.with_numbers(self._grid, options)
         request.specs.append(build(command, options, self.settings.queue, self._blobs.store, self._archives, scheduled=True))
+        self._resolve_worker_names(request.specs)
         return Schedule.of(self._grid.call(SET_SCHEDULE, request))
 
     def schedule(self, name: str, *, owner: str = "") -> Schedule:
@@ -343,6 +346,9 @@ class Client:
             known = self.workers()
             self._seen = (time.monotonic(), known)
         return known
+
+    def _resolve_worker_names(self, specs: Iterable[jobs.JobSpec]) -> None:
+        _worker_names.resolve_constraints(specs, lambda: [worker.name for worker in self._recent_workers()])
 
     def queues(self) -> list[Queue]:
         """All queues, by name."""

@@ -203,6 +203,7 @@ class Flow:
         if self._request.ByteSize() > MAX_SUBMIT_BYTES:
             problem = f"the jobs of `{self.name}` take more than {MAX_SUBMIT_BYTES >> 20} MiB together"
             raise refuse("flow", problem, "split it into several flows, or pass a long script as an input")
+        self._client._resolve_worker_names(self._request.specs)
         answer = self._client._grid.call(SUBMIT_JOBS, self._request)
         self._submitted = True
         for job, known in zip(self.jobs, answer.jobs):

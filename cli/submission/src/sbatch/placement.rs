@@ -1,6 +1,6 @@
 //! The Slurm options that are resolved by asking the grid, just before the job is submitted.
 
-use cli_base::failure::Failure;
+use cli_base::{connection::worker_names, failure::Failure};
 use proto::{
     constraint::WORKER_LABEL,
     limits,
@@ -8,7 +8,7 @@ use proto::{
     template,
     v1::{
         Capacity, Constraint, Dependency, DependencyCondition, GetHistoryRequest, GetQueueRequest,
-        JobSpec, JobState, ListJobsRequest, ListPoolsRequest, PlanJobsRequest, Worker,
+        JobSpec, JobState, ListJobsRequest, ListPoolsRequest, PlanJobsRequest, Pool, Queue, Worker,
     },
 };
 use tonic::Code;
@@ -18,6 +18,11 @@ use crate::placeholders::SCHEDULE_LABEL;
 
 /// The label of a worker that serves one queue only.
 const QUEUE_LABEL: &str = "millgrid/queue";
+
+const NO_WHOLE_MACHINE: &str =
+    "--exclusive and --mem=0 are ignored: no known machine fits this job";
+const NO_SINGLETON_IN_SCHEDULE: &str = "in a schedule, `--overlap` takes the place of `--dependency=singleton`: with \
+    `--overlap queue`, a run waits for the previous one";
 
 /// Where a job is to run, in Slurm's terms.
 #[derive(Debug, Clone, Default)]
@@ -48,119 +53,80 @@ impl Placement {
         grid: &client::Grid,
     ) -> Result<Vec<String>, Failure> {
         let mut notes = Vec::new();
-        self.choose_queue(spec, grid, &mut notes).await?;
-        let needs_workers =
-            self.all_cpus || self.all_memory || !self.nodes.is_empty() || !self.excluded.is_empty();
-        let workers = if needs_workers {
+        notes.extend(narrow_afternotok(spec, grid).await?);
+        notes.extend(self.choose_queue(spec, grid).await?);
+
+        let takes_whole_machine = self.all_cpus || self.all_memory;
+        let names_workers = !self.nodes.is_empty() || !self.excluded.is_empty();
+        let workers = if takes_whole_machine || names_workers {
             grid.workers().all().await?
         } else {
             Vec::new()
         };
-        for (option, names, negated) in [
-            ("nodelist", &self.nodes, false),
-            ("exclude", &self.excluded, true),
-        ] {
-            // A script from another cluster names that cluster's nodes.
-            let (values, unknown): (Vec<String>, Vec<String>) = names
-                .iter()
-                .cloned()
-                .partition(|name| workers.iter().any(|worker| worker.name == *name));
-            notes.extend(unknown.first().map(|name| {
-                format!("--{option}: names that are not workers of this grid, such as `{name}`, are ignored")
-            }));
-            if !values.is_empty() {
-                spec.constraints.push(Constraint {
-                    label: WORKER_LABEL.to_owned(),
-                    // A job with more nodes than names needs other workers too.
-                    preferred: !negated && values.len() < spec.nodes as usize,
-                    values,
-                    negated,
-                    ..Constraint::default()
-                });
-            }
-        }
-        if self.all_cpus || self.all_memory {
-            match whole_machine(spec, &machines(spec, workers, grid).await?) {
+
+        notes.extend(constrain_to_names(spec, "nodelist", &self.nodes, &workers)?);
+        notes.extend(constrain_to_names(
+            spec,
+            "exclude",
+            &self.excluded,
+            &workers,
+        )?);
+
+        if takes_whole_machine {
+            let machines = machines(spec, workers, grid).await?;
+            match whole_machine(spec, &machines) {
                 Some(machine) => self.grow(spec, machine),
-                None => notes.push(
-                    "--exclusive and --mem=0 are ignored: no known machine fits this job"
-                        .to_owned(),
-                ),
+                None => notes.push(NO_WHOLE_MACHINE.to_owned()),
             }
         }
-        if self.singleton && spec.labels.contains_key(SCHEDULE_LABEL) {
-            notes.push("in a schedule, `--overlap` takes the place of `--dependency=singleton`: with `--overlap queue`, a run waits \
-                 for the previous one".to_owned());
+
+        let is_scheduled = spec.labels.contains_key(SCHEDULE_LABEL);
+        if self.singleton && is_scheduled {
+            notes.push(NO_SINGLETON_IN_SCHEDULE.to_owned());
         } else if self.singleton {
             wait_for_namesakes(spec, grid).await?;
         }
-        notes.extend(narrow_afternotok(spec, grid).await?);
+
         variables::refresh(spec);
         Ok(notes)
     }
 
-    /// Takes the first queue in which the job could start now, or else the first that exists.
+    /// Takes the first queue in which the job could start now, or else the first that exists. Returns a note on the
+    /// partitions that don't exist.
     async fn choose_queue(
         &self,
         spec: &mut JobSpec,
         grid: &client::Grid,
-        notes: &mut Vec<String>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<String>, Failure> {
         let mut queues = Vec::new();
         let mut unknown = Vec::new();
         for name in &self.partitions {
-            match grid
-                .queues()
-                .get(GetQueueRequest { name: name.clone() })
-                .await
-            {
-                Ok(queue) => queues.push(queue),
-                Err(error) if matches!(error.code(), Code::NotFound | Code::InvalidArgument) => {
-                    unknown.push(name.as_str())
-                }
-                Err(error) => return Err(error.into()),
+            match find_queue(name, grid).await? {
+                Some(queue) => queues.push(queue),
+                None => unknown.push(name.as_str()),
             }
         }
-        if let Some(name) = unknown.first() {
-            let hint = format!(
-                "a partition is a queue here, which an operator creates with `millgrid queue create {name}`"
-            );
-            if queues.is_empty() && self.needs_partition {
-                return Err(
-                    Failure::usage("", format!("invalid partition specified: {name}")).hint(hint),
-                );
-            }
-            notes.push(format!(
-                "`--partition={}` is ignored: there is no such queue; {hint}",
-                unknown.join(",")
-            ));
-        }
+
         queues.sort_by_key(|queue| queue.paused || queue.draining);
-        let mut chosen = queues.first();
-        for queue in queues.iter().filter(|_| queues.len() > 1) {
-            let specs = vec![JobSpec {
-                queue: queue.name.clone(),
-                ..spec.clone()
-            }];
-            // A queue that refuses the job is passed over.
-            let answer = grid
-                .jobs()
-                .plan(PlanJobsRequest {
-                    specs,
-                    ..PlanJobsRequest::default()
-                })
-                .await;
-            if answer
-                .is_ok_and(|answer| answer.plans.iter().any(|plan| plan.tasks_startable_now > 0))
-            {
-                chosen = Some(queue);
-                break;
-            }
-        }
-        if let Some(queue) = chosen {
+        if let Some(queue) = best_queue(&queues, spec, grid).await {
             spec.queue.clone_from(&queue.name);
         }
-        Ok(())
+
+        let Some(name) = unknown.first() else {
+            return Ok(None);
+        };
+        let hint = format!(
+            "a partition is a queue here, which an operator creates with `millgrid queue create {name}`"
+        );
+        if queues.is_empty() && self.needs_partition {
+            let message = format!("invalid partition specified: {name}");
+            return Err(Failure::usage("", message).hint(hint));
+        }
+
+        let unknown = unknown.join(",");
+        Ok(Some(format!(
+            "`--partition={unknown}` is ignored: there is no such queue; {hint}"
+        )))
     }
 
     fn grow(&self, spec: &mut JobSpec, machine: Capacity) {
@@ -180,54 +146,130 @@ impl Placement {
     }
 }
 
+async fn find_queue(name: &str, grid: &client::Grid) -> Result<Option<Queue>, Failure> {
+    let request = GetQueueRequest {
+        name: name.to_owned(),
+    };
+    match grid.queues().get(request).await {
+        Ok(queue) => Ok(Some(queue)),
+        Err(error) if matches!(error.code(), Code::NotFound | Code::InvalidArgument) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The first queue in which the job could start now, or else the first of all.
+async fn best_queue<'q>(
+    queues: &'q [Queue],
+    spec: &JobSpec,
+    grid: &client::Grid,
+) -> Option<&'q Queue> {
+    if queues.len() < 2 {
+        return queues.first();
+    }
+
+    for queue in queues {
+        let request = PlanJobsRequest {
+            specs: vec![JobSpec {
+                queue: queue.name.clone(),
+                ..spec.clone()
+            }],
+            ..PlanJobsRequest::default()
+        };
+
+        // A queue that refuses the job is passed over.
+        let plans = grid.jobs().plan(request).await.unwrap_or_default().plans;
+        if plans.iter().any(|plan| plan.tasks_startable_now > 0) {
+            return Some(queue);
+        }
+    }
+    queues.first()
+}
+
+/// Adds the constraint for `--nodelist` or `--exclude`. Returns a note on names that mean no worker: a script from another
+/// cluster names that cluster's nodes.
+fn constrain_to_names(
+    spec: &mut JobSpec,
+    option: &str,
+    names: &[String],
+    workers: &[Worker],
+) -> Result<Option<String>, Failure> {
+    let mut values = Vec::new();
+    let mut first_unknown = None;
+    for name in names {
+        let full_name = worker_names::full_name(workers, name)?;
+        if workers.iter().any(|worker| worker.name == full_name) {
+            values.push(full_name);
+        } else {
+            first_unknown.get_or_insert(name);
+        }
+    }
+
+    let negated = option == "exclude";
+    let needs_other_workers = values.len() < spec.nodes as usize;
+    if !values.is_empty() {
+        spec.constraints.push(Constraint {
+            label: WORKER_LABEL.to_owned(),
+            preferred: !negated && needs_other_workers,
+            values,
+            negated,
+            ..Constraint::default()
+        });
+    }
+
+    Ok(first_unknown.map(|name| {
+        format!(
+            "--{option}: names that are not workers of this grid, such as `{name}`, are ignored"
+        )
+    }))
+}
+
 /// The sizes of the workers, and of the pools' machines, that meet a job's constraints.
 async fn machines(
     spec: &JobSpec,
     mut workers: Vec<Worker>,
     grid: &client::Grid,
 ) -> Result<Vec<Capacity>, Failure> {
-    for pool in grid
-        .workers()
-        .pools(ListPoolsRequest::default())
-        .await?
-        .pools
-    {
-        workers.extend(pool.groups.into_iter().map(|group| {
-            Worker {
-                pool: pool.name.clone(),
-                labels: pool
-                    .labels
-                    .clone()
-                    .into_iter()
-                    .chain(group.labels)
-                    .collect(),
-                capacity: group.machine,
-                ..Worker::default()
-            }
-        }));
-    }
+    let answer = grid.workers().pools(ListPoolsRequest::default()).await?;
+    workers.extend(answer.pools.iter().flat_map(possible_workers));
+
+    let eligible = workers.iter().filter(|worker| is_eligible(worker, spec));
+    Ok(eligible.filter_map(|worker| worker.capacity).collect())
+}
+
+/// One worker of each kind that a pool can start.
+fn possible_workers(pool: &Pool) -> impl Iterator<Item = Worker> {
+    pool.groups.iter().map(|group| {
+        let mut labels = pool.labels.clone();
+        labels.extend(group.labels.clone());
+
+        Worker {
+            pool: pool.name.clone(),
+            labels,
+            capacity: group.machine,
+            ..Worker::default()
+        }
+    })
+}
+
+/// Whether a worker serves a job's queue and meets its constraints.
+fn is_eligible(worker: &Worker, spec: &JobSpec) -> bool {
     let queue = if spec.queue.is_empty() {
         "default"
     } else {
         &spec.queue
     };
-    let is_eligible = |worker: &&Worker| {
-        let value_of = |label: &str| match label {
-            "pool" => Some(worker.pool.as_str()),
-            WORKER_LABEL => Some(worker.name.as_str()),
-            label => worker.labels.get(label).map(String::as_str),
-        };
-        value_of(QUEUE_LABEL).is_none_or(|only| only == queue)
-            && spec
-                .constraints
-                .iter()
-                .all(|one| one.preferred || one.holds(value_of))
+    let value_of = |label: &str| match label {
+        "pool" => Some(worker.pool.as_str()),
+        WORKER_LABEL => Some(worker.name.as_str()),
+        label => worker.labels.get(label).map(String::as_str),
     };
-    Ok(workers
+
+    let serves_queue = value_of(QUEUE_LABEL).is_none_or(|only| only == queue);
+    let mut required = spec
+        .constraints
         .iter()
-        .filter(is_eligible)
-        .filter_map(|worker| worker.capacity)
-        .collect())
+        .filter(|constraint| !constraint.preferred);
+    serves_queue && required.all(|constraint| constraint.holds(value_of))
 }
 
 /// The machine that a job gets as a whole. It has the most cpus, since a smaller share could land beside other tasks on a
