@@ -21,48 +21,47 @@ pub struct Script {
 /// Reads the script from `--wrap`, a file or standard input.
 pub fn read(given: &mut ParsedArgs) -> Result<Script, Failure> {
     let mut words = std::mem::take(&mut given.words).into_iter();
-    if let Some(command) = given.take("wrap") {
-        if words.next().is_some() {
-            return Err(Failure::usage(
-                "",
-                "Script arguments are not permitted with --wrap option",
-            ));
+    let path = words.next();
+
+    let (name, body) = match (given.take("wrap"), path) {
+        (Some(_), Some(_)) => {
+            let message = "Script arguments are not permitted with --wrap option";
+            return Err(Failure::usage("", message));
         }
-        let body =
-            format!("#!/bin/sh\n# This script was created by sbatch --wrap.\n\n{command}\n\n")
-                .into_bytes();
-        return Ok(Script {
-            name: "wrap".to_owned(),
-            body,
-            arguments: Vec::new(),
-        });
-    }
-    let (name, body) = match words.next() {
-        None => (
-            "sbatch".to_owned(),
-            files::read_bounded(None, wrapper::MAX_FILE_BYTES),
-        ),
-        Some(path) => {
-            let body = files::read_bounded(Some(Path::new(&path)), wrapper::MAX_FILE_BYTES);
-            let body = body.map_err(|error| {
-                Failure::usage("", format!("Unable to open file {path}: {error}"))
-            })?;
-            (
-                Path::new(&path)
-                    .file_name()
-                    .map_or(path.clone(), |name| name.to_string_lossy().into_owned()),
-                Ok(body),
-            )
-        }
+        (Some(command), None) => return Ok(wrapped(&command)),
+        (None, Some(path)) => read_file(&path)?,
+        (None, None) => ("sbatch".to_owned(), read_stdin()?),
     };
-    let body =
-        body.map_err(|error| Failure::usage("", format!("Unable to read the script: {error}")))?;
+
     check(&body)?;
     Ok(Script {
         name,
         body,
         arguments: words.collect(),
     })
+}
+
+fn wrapped(command: &str) -> Script {
+    let body = format!("#!/bin/sh\n# This script was created by sbatch --wrap.\n\n{command}\n\n");
+    Script {
+        name: "wrap".to_owned(),
+        body: body.into_bytes(),
+        arguments: Vec::new(),
+    }
+}
+
+/// A file's name without its directory, and its content.
+fn read_file(path: &str) -> Result<(String, Vec<u8>), Failure> {
+    let body = files::read_bounded(Some(Path::new(path)), wrapper::MAX_FILE_BYTES)
+        .map_err(|error| Failure::usage("", format!("Unable to open file {path}: {error}")))?;
+
+    let name = Path::new(path).file_name().and_then(|name| name.to_str());
+    Ok((name.unwrap_or(path).to_owned(), body))
+}
+
+fn read_stdin() -> Result<Vec<u8>, Failure> {
+    files::read_bounded(None, wrapper::MAX_FILE_BYTES)
+        .map_err(|error| Failure::usage("", format!("Unable to read the script: {error}")))
 }
 
 fn check(body: &[u8]) -> Result<(), Failure> {
