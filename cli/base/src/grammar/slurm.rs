@@ -17,6 +17,12 @@ use super::{
 /// Longest time that is well-formed, in minutes: a hundred years.
 const MAX_MINUTES: u64 = 100 * 366 * 24 * 60;
 
+/// The signals that every shell knows by name.
+const SIGNAL_NAMES: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM CHLD CONT STOP TSTP TTIN \
+    TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
+/// The highest number of a signal on Linux.
+const MAX_SIGNAL: u64 = 64;
+
 /// `minutes`, `minutes:seconds`, `hours:minutes:seconds`, `days-hours`, `days-hours:minutes` or
 /// `days-hours:minutes:seconds`, rounded up to minutes as there. `None`: zero and `UNLIMITED` are no limit.
 pub fn time_limit(text: &str) -> Result<Option<Duration>, Malformed> {
@@ -186,24 +192,35 @@ pub fn signal(text: &str) -> Result<Signal, Malformed> {
     };
     let (flags, rest) = text.rsplit_once(':').unwrap_or(("", text));
     let (name, seconds) = rest.split_once('@').unwrap_or((rest, "60"));
-    let name = name.to_ascii_uppercase();
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
-    let known = !name.is_empty()
-        && name
-            .bytes()
-            .all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
-    let flagged = flags.bytes().all(|flag| matches!(flag, b'B' | b'R'));
+    let name = signal_name(name).ok_or_else(malformed)?;
     let seconds = numbers::whole(seconds)
         .filter(|seconds| *seconds <= 65_535)
         .ok_or_else(malformed)?;
-    if !known || !flagged {
+    if !flags.bytes().all(|flag| matches!(flag, b'B' | b'R')) {
         return Err(malformed());
     }
+
     Ok(Signal {
         batch: flags.contains('B'),
-        name: name.to_owned(),
+        name,
         seconds,
     })
+}
+
+/// A signal as `kill` takes it: `USR1` for `sigusr1`, or a number.
+pub fn signal_name(text: &str) -> Option<String> {
+    if let Some(number) = numbers::whole::<u64>(text) {
+        return (1..=MAX_SIGNAL)
+            .contains(&number)
+            .then(|| number.to_string());
+    }
+
+    let text = text.to_ascii_uppercase();
+    let name = text.strip_prefix("SIG").unwrap_or(&text);
+    SIGNAL_NAMES
+        .split(' ')
+        .find(|known| *known == name)
+        .map(str::to_owned)
 }
 
 /// `42`, `42_7`, `42_[0-3,5]` or a task's own number: a job, or some of its tasks.
@@ -349,6 +366,8 @@ mod tests {
         assert!(signal("USR2@x").is_none());
         assert!(signal("X:USR2").is_none());
         assert!(signal("").is_none());
+        assert!(signal("FOO").is_none());
+        assert!(signal("0").is_none());
     }
 
     #[test]
