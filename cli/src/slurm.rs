@@ -1,7 +1,7 @@
 //! The commands of Slurm, for tools and users that know them: one program that acts by the name it is called by.
 //!
 //! Stdout and exit codes match those of Slurm's own commands, recorded in `tests/e2e/slurm/`. Options without a meaning here
-//! are named on stderr.
+//! are named on stderr, unless that is the same pipe or file as stdout.
 
 mod accounting;
 mod accounts;
@@ -10,14 +10,18 @@ mod cancel;
 mod columns;
 mod control;
 mod environment;
+mod exit_codes;
+mod ignored;
 pub mod install;
 mod layout;
+mod limits;
 mod listing;
 mod nodes;
 mod pattern;
 mod queue;
 mod state;
 mod step;
+mod threads;
 mod wrapper;
 
 use std::{ffi::OsString, path::Path, process::ExitCode};
@@ -52,6 +56,7 @@ pub fn called(arguments: &[OsString]) -> Option<ExitCode> {
         .iter()
         .map(|word| word.to_str().map(str::to_owned))
         .collect::<Option<Vec<_>>>();
+    let given = words.clone().unwrap_or_default();
     let ended = match words {
         Some(words) if words == ["--version"] || words == ["-V"] => {
             cli_base::view::output::line(VERSION).map(|()| 0)
@@ -65,7 +70,7 @@ pub fn called(arguments: &[OsString]) -> Option<ExitCode> {
         Err(Failure::BrokenPipe) => ExitCode::SUCCESS,
         Err(failure) => {
             report(name, &failure);
-            ExitCode::FAILURE
+            ExitCode::from(exit_codes::of_failure(name, given))
         }
     })
 }
@@ -79,7 +84,16 @@ fn report(name: &str, failure: &Failure) {
     }
 }
 
-fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
+/// The answer to `--help`, if the arguments ask for it.
+fn help(name: &str, words: &[String]) -> Option<String> {
+    // To squeue and sinfo `-h` means no header.
+    let has_short_help = !["squeue", "sinfo"].contains(&name);
+    let wants_help =
+        words == ["--help"] || words == ["--usage"] || (words == ["-h"] && has_short_help);
+    if !wants_help {
+        return None;
+    }
+
     let all = [
         submission::sbatch::SYNTAX,
         step::SYNTAX,
@@ -89,16 +103,15 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
         nodes::SYNTAX,
         control::SYNTAX,
     ];
-    // To squeue and sinfo `-h` means no header.
-    let wants_help = words == ["--help"]
-        || words == ["--usage"]
-        || (words == ["-h"] && !["squeue", "sinfo"].contains(&name));
-    if let Some(syntax) = all
-        .iter()
-        .find(|syntax| wants_help && syntax.program == name)
-    {
-        return cli_base::view::output::lines(syntax.help().lines()).map(|()| 0);
+    let syntax = all.iter().find(|syntax| syntax.program == name)?;
+    Some(syntax.help() + &ignored::help(name))
+}
+
+fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
+    if let Some(help) = help(name, &words) {
+        return cli_base::view::output::lines(help.lines()).map(|()| 0);
     }
+
     // A step may replace this process by its program, so it runs before any thread is started.
     let words = match name {
         "srun" => match step::inside(words)? {
@@ -107,6 +120,7 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
         },
         _ => words,
     };
+
     let globals = globals()?;
     crate::log(&globals);
     crate::block_on(async {
@@ -134,6 +148,7 @@ fn globals() -> Result<Globals, Failure> {
     // Slurm's commands have formats of their own.
     Ok(Globals {
         output: None,
+        quiet: globals.quiet || submission::sbatch::getopt::are_streams_merged(),
         ..globals
     })
 }

@@ -10,7 +10,11 @@ pub use self::{
 
 use bytes::Bytes;
 use cli_base::{
-    connection::context::Context, failure::Failure, grammar::array, terminal::tell, view::output,
+    connection::context::{self, Context},
+    failure::Failure,
+    terminal::tell,
+    tracking::slurm_fallback,
+    view::output,
 };
 use proto::{
     template,
@@ -18,94 +22,155 @@ use proto::{
 };
 use submission::{
     build::{self, Positionals, PreparedJob},
-    sbatch::{self, Header, SYNTAX},
+    sbatch::{
+        self, Header, SYNTAX,
+        getopt::{self, ParsedArgs},
+    },
     send,
 };
 
-use super::{environment, listing, wrapper};
+use super::{
+    environment, exit_codes, listing,
+    wrapper::{self, ScriptKind},
+};
 use crate::commands::wait;
 
-/// The exit code for an option that can't be read.
-const BAD_OPTION: u8 = 255;
+/// The options that `sbatch` takes from variables such as `SBATCH_ACCOUNT`. Slurm has no variable for the others.
+const OPTIONS_WITH_VARIABLES: &str = "account acctg-freq array batch clusters constraint container core-spec cpus-per-gpu \
+    delay-boot distribution error exclusive export get-user-env gpu-bind gpu-freq gpus gpus-per-node gpus-per-task gres \
+    gres-flags hint ignore-pbs input job-name mem-bind mem-per-cpu mem-per-gpu network no-kill no-requeue open-mode output \
+    overcommit partition power profile qos requeue reservation signal spread-job thread-spec threads-per-core time \
+    use-min-nodes wait wait-all-nodes wckey";
+
+/// The options for `sbatch` itself.
+struct Manner {
+    parsable: bool,
+    quiet: bool,
+    verbose: bool,
+    waits: bool,
+    only_tests: bool,
+}
 
 /// Runs `sbatch`.
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let report = |failure: Failure| super::report(SYNTAX.program, &failure);
-    let Ok(mut given) = SYNTAX.parse(words).map_err(report) else {
-        return Ok(BAD_OPTION);
+    let mut given = match SYNTAX.parse(words) {
+        Ok(given) => given,
+        Err(failure) => return Ok(bad_option(&failure)),
     };
     let script = script::read(&mut given)?;
-    let text = String::from_utf8_lossy(&script.body);
-    let Ok(header) = Header::read(&script.name, &text).map_err(report) else {
-        return Ok(BAD_OPTION);
+    let (mut given, unread_lines) = match with_defaults(given, &script) {
+        Ok(merged) => merged,
+        Err(failure) => return Ok(bad_option(&failure)),
     };
-    let mut lines = header.map(|header| header.given).unwrap_or_default();
-    let parsable = given.flag("parsable");
-    let quiet = given.flag("quiet");
-    let mut given = given.over(
-        SYNTAX
-            .environment("SBATCH_")
-            .or_variables("mem=SBATCH_MEM_PER_NODE"),
-    );
-    let (pbs, unread) = match given.flag("ignore-pbs") | lines.flag("ignore-pbs") {
-        true => Default::default(),
-        false => sbatch::pbs::read(&text),
+
+    let manner = Manner::take(&mut given);
+    let is_unreadable = exit_codes::has_unreadable_value(&given);
+    let asked = match BatchRequest::new(&mut given, &script.name, Streams::Files) {
+        Err(failure) if is_unreadable => return Ok(bad_option(&failure)),
+        asked => asked?,
     };
-    let mut given = given.over(pbs).over(lines);
-    let waits = given.flag("wait");
-    let tests = given.flag("test-only");
-    let quiet = quiet | given.flag("quiet");
-    let parsable = parsable | given.flag("parsable");
-    // In Slurm the controller reads the array, so a wrong one is a refusal and not a bad option.
-    if let Some(Err(problem)) = given
-        .get("array")
-        .map(|text| array::parse(&sbatch::without_brackets(text)))
-    {
-        return Err(Failure::usage(
-            "",
-            format!("Batch job submission failed: Invalid job array specification: {problem}"),
-        ));
-    }
-    let Ok(asked) = BatchRequest::new(&mut given, &script.name, Streams::Files).map_err(report)
-    else {
-        return Ok(BAD_OPTION);
-    };
-    for remark in given.remark().into_iter().chain(unread).filter(|_| !quiet) {
-        tell!("sbatch: {remark}");
-    }
+
+    // The grid's nodes start together in any case.
+    given.pass("wait-all-nodes");
+    manner.note(given.remark().iter().chain(&unread_lines));
+
     let built = build(asked, script, context).await?;
-    built
-        .notes
-        .iter()
-        .filter(|_| !quiet)
-        .for_each(|note| tell!("sbatch: {note}"));
-    let grid = context.grid()?;
-    if tests {
+    manner.note(&built.notes);
+
+    if manner.only_tests {
         return test("sbatch", built, context).await;
     }
+    submit(built, &manner, context).await
+}
+
+fn bad_option(failure: &Failure) -> u8 {
+    super::report(SYNTAX.program, failure);
+    exit_codes::BAD_OPTION
+}
+
+/// Completes the command line's options from the environment, then from `#PBS` lines, then from `#SBATCH` lines. Also
+/// returns notes on the script's lines that weren't understood.
+fn with_defaults(given: ParsedArgs, script: &Script) -> Result<(ParsedArgs, Vec<String>), Failure> {
+    let text = String::from_utf8_lossy(&script.body);
+    let header = Header::read(&script.name, &text)?;
+    let mut directives = header.map(|header| header.given).unwrap_or_default();
+
+    let variables = SYNTAX
+        .environment("SBATCH_")
+        .only(OPTIONS_WITH_VARIABLES)
+        .or_variables("mem=SBATCH_MEM_PER_NODE verbose=SBATCH_DEBUG");
+    let mut given = given.over(variables);
+
+    let ignores_pbs = given.flag("ignore-pbs") | directives.flag("ignore-pbs");
+    if ignores_pbs {
+        return Ok((given.over(directives), Vec::new()));
+    }
+
+    let (pbs, unread_lines) = sbatch::pbs::read(&text);
+    Ok((
+        given.over(pbs).over(directives),
+        Vec::from_iter(unread_lines),
+    ))
+}
+
+impl Manner {
+    fn take(given: &mut ParsedArgs) -> Self {
+        Self {
+            parsable: given.flag("parsable"),
+            quiet: given.flag("quiet"),
+            verbose: given.flag("verbose"),
+            waits: given.flag("wait"),
+            only_tests: given.flag("test-only"),
+        }
+    }
+
+    /// Prints notes that Slurm wouldn't, unless they could end up in a tool's parser.
+    fn note<'n>(&self, notes: impl IntoIterator<Item = &'n String>) {
+        let is_wanted = self.verbose || (!self.quiet && !getopt::are_streams_merged());
+        for note in notes.into_iter().filter(|_| is_wanted) {
+            tell!("sbatch: {note}");
+        }
+    }
+}
+
+/// Submits the job, prints its ID, and with `--wait` ends as it does.
+async fn submit(built: PreparedJob, manner: &Manner, context: &Context) -> Result<u8, Failure> {
+    let grid = context.grid()?;
     let job = send::send(built, None, &grid, context)
         .await
-        .map_err(|failure| match failure {
-            Failure::Grid(client::Error::Refused(answer)) => Failure::usage(
-                "",
-                format!("Batch job submission failed: {}", answer.message),
-            )
-            .hint(answer.hint.clone()),
-            other => other,
-        })?;
-    match (parsable, quiet) {
-        (true, _) => output::line(&job.id.to_string())?,
-        (_, true) => {}
-        _ => output::line(&format!("Submitted batch job {}", job.id))?,
+        .map_err(submission_failure)?;
+
+    if manner.parsable {
+        output::line(&job.id.to_string())?;
+    } else if !manner.quiet {
+        output::line(&format!("Submitted batch job {}", job.id))?;
     }
-    if !waits {
+    if !manner.waits {
         return Ok(0);
     }
+
     let ended = tokio::select! {
         ended = wait::for_job(&grid, job.id, |_| {}) => ended?,
         () = wait::interrupt() => return Err(wait::interrupted(&[job.id])),
     };
+
+    if let Ok(job) = context::job(&grid, job.id).await
+        && let Some(warning) = slurm_fallback::warning(&job, None, &grid).await
+    {
+        tell!("sbatch: warning: {warning}");
+    }
     Ok(exit_code(&ended))
+}
+
+/// Puts a refusal of the grid into the words that tools look for.
+fn submission_failure(failure: Failure) -> Failure {
+    match failure {
+        Failure::Grid(client::Error::Refused(answer)) => {
+            let message = format!("Batch job submission failed: {}", answer.message);
+            Failure::usage("", message).hint(answer.hint.clone())
+        }
+        other => other,
+    }
 }
 
 /// The highest exit code of a script, and 1 for any other end but success.
@@ -129,52 +194,66 @@ pub async fn build(
     script: Script,
     context: &Context,
 ) -> Result<PreparedJob, Failure> {
-    let words = Positionals {
-        script: Vec::new(),
-        command: vec![wrapper::SCRIPT.to_owned()],
-    };
+    let environment = environment_file(&asked)?;
     let mut options = asked.options;
-    if options
-        .tasks
-        .array
-        .as_ref()
-        .is_some_and(|array| array.ranges.iter().map(IndexRange::count).sum::<u64>() == 1)
-    {
+
+    let ranges = options.tasks.array.iter().flat_map(|array| &array.ranges);
+    let is_array_of_one = ranges.map(IndexRange::count).sum::<u64>() == 1;
+    if is_array_of_one {
         options
             .label
             .push((listing::ARRAY_LABEL.to_owned(), "1".to_owned()));
     }
+
+    let words = Positionals {
+        script: Vec::new(),
+        command: vec![wrapper::SCRIPT.to_owned()],
+    };
     let mut built = build::build(options, words, context.config.queue.as_deref())?;
-    let spec = &mut built.spec;
-    spec.script = Bytes::from(asked.setup.script());
-    spec.command = script
-        .arguments
-        .iter()
+
+    let arguments = script.arguments.iter();
+    built.spec.command = arguments
         .map(|word| template::literal(word).into_owned())
         .collect();
-    let environment = environment::script(&asked.export);
-    let most = wrapper::MAX_FILE_BYTES;
-    if environment.len() > most {
-        return Err(Failure::usage(
-            "",
-            format!("your environment has more than {} KiB", most >> 10),
-        )
-        .hint("name the variables that the job needs with `--export=NAME,NAME`"));
-    }
-    for (path, content, executable) in [
-        (wrapper::SCRIPT, script.body, true),
-        (wrapper::ENVIRONMENT, environment, false),
-    ] {
-        let blob = Some(built.chunks.add_all(&content)?);
-        spec.files.push(LocalFile {
-            path: path.to_owned(),
-            blob,
-            executable,
-        });
-    }
+    built.spec.script = Bytes::from(asked.setup.script());
+    add_file(&mut built, wrapper::SCRIPT, &script.body)?;
+    add_file(&mut built, wrapper::ENVIRONMENT, &environment)?;
+
     built.placement = Some(asked.placement);
     send::place(&mut built, context).await?;
     Ok(built)
+}
+
+/// The content of [`wrapper::ENVIRONMENT`].
+fn environment_file(asked: &BatchRequest) -> Result<Vec<u8>, Failure> {
+    // `srun` has applied its settings already, and the `srun` in its job must not apply them again.
+    let keeps_settings = asked.export.is_all() && asked.setup.kind == ScriptKind::Batch;
+    let mut content = if keeps_settings {
+        environment::settings_script()
+    } else {
+        Vec::new()
+    };
+    content.extend(environment::script(&asked.export));
+
+    if content.len() > wrapper::MAX_FILE_BYTES {
+        let message = format!(
+            "your environment has more than {} KiB",
+            wrapper::MAX_FILE_BYTES >> 10
+        );
+        return Err(Failure::usage("", message)
+            .hint("name the variables that the job needs with `--export=NAME,NAME`"));
+    }
+    Ok(content)
+}
+
+fn add_file(built: &mut PreparedJob, path: &str, content: &[u8]) -> Result<(), Failure> {
+    let blob = built.chunks.add_all(content)?;
+    built.spec.files.push(LocalFile {
+        path: path.to_owned(),
+        blob: Some(blob),
+        executable: path == wrapper::SCRIPT,
+    });
+    Ok(())
 }
 
 /// `--test-only`: prints the job's estimated start.

@@ -11,6 +11,11 @@ use cli_base::grammar::Malformed;
 use proto::secrets::is_variable;
 use serde::{Deserialize, Serialize};
 
+use super::{
+    limits::UMASK,
+    threads::{self, DEFAULT_THREADS, THREADS},
+};
+
 /// The variables that are passed to the job: the value of `--export`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Export {
@@ -20,6 +25,11 @@ pub struct Export {
 }
 
 impl Export {
+    /// Whether the submitter's whole environment is passed on.
+    pub fn is_all(&self) -> bool {
+        self.all
+    }
+
     /// `ALL`, `NONE`, `ALL,A=1,B`, `A,B`.
     pub fn parse(text: &str) -> Result<Self, Malformed> {
         let mut export = Self {
@@ -150,10 +160,9 @@ pub fn script(export: &Export) -> Vec<u8> {
     // Equal environments are stored once, whatever order they had.
     let mut variables = BTreeMap::new();
     if export.all {
-        variables.extend(
-            env::vars_os().filter(|(name, value)| !stays(name) && !belongs_to_job(name, value)),
-        );
+        variables.extend(env::vars_os().filter(|(name, value)| is_inherited(name, value)));
     }
+
     for (name, value) in &export.named {
         let value = value
             .clone()
@@ -161,53 +170,90 @@ pub fn script(export: &Export) -> Vec<u8> {
             .or_else(|| env::var_os(name));
         variables.extend(value.map(|value| (OsString::from(name), value)));
     }
+
+    if variables.contains_key(OsStr::new(THREADS)) {
+        variables.insert(DEFAULT_THREADS.into(), OsString::new());
+    }
     write(&Vec::from_iter(variables))
+}
+
+/// The script's lines for the submitter's settings of Slurm's commands, such as `SBATCH_ACCOUNT` and `SLURM_MPI_TYPE`.
+/// They never replace the variables that describe the job.
+pub fn settings_script() -> Vec<u8> {
+    // Within a job, the `SLURM_` variables describe that job, and would mislead the new one.
+    let is_in_job = env::var_os("SLURM_JOB_ID").is_some();
+    let is_setting = |name: &str| {
+        name.starts_with("SBATCH_") || (name.starts_with("SLURM_") && name != UMASK && !is_in_job)
+    };
+
+    let mut lines = Vec::new();
+    for (name, value) in BTreeMap::from_iter(env::vars_os()) {
+        if let Some(name) = name
+            .to_str()
+            .filter(|name| is_variable(name) && is_setting(name))
+        {
+            lines.extend(format!("[ -n \"${name}\" ] || ").into_bytes());
+            lines.extend(export_line(name, value.as_bytes()));
+        }
+    }
+    lines
+}
+
+/// Whether `--export=ALL` passes one of the submitter's variables to a job.
+fn is_inherited(name: &OsStr, value: &OsStr) -> bool {
+    let counts_own_cpus = name == THREADS && threads::unchanged().is_some();
+    !stays(name) && !belongs_to_job(name, value) && !counts_own_cpus
 }
 
 fn write(variables: &[(OsString, OsString)]) -> Vec<u8> {
     let mut lines = Vec::new();
-    let mut start = b"slurm_start() { exec".to_vec();
+    let mut env_arguments = Vec::new();
     for (name, value) in variables {
-        let quoted = quoted(value.as_bytes());
-        let set = |before: &[u8], name: &str, after: &[u8]| {
-            [
-                before,
-                b"export ",
-                name.as_bytes(),
-                b"=",
-                &quoted,
-                after,
-                b"\n",
-            ]
-            .concat()
-        };
-        let only_if =
-            |test: &[u8; 2]| [b"[ ! ".as_slice(), test, b" ", &quoted, b" ] || "].concat();
         match name.to_str().filter(|name| is_variable(name)) {
-            // The worker's `PATH` is appended to the submitter's.
-            Some("PATH") => lines.extend(set(b"", "PATH", b"\"${PATH:+:$PATH}\"")),
-            // If the submitter's folder doesn't exist on the worker, the worker's value is kept.
-            Some("HOME") => lines.extend(set(&only_if(b"-d"), "HOME", b"")),
-            // Slurm too replaces a `TMPDIR` that the job can't write to.
-            Some("TMPDIR") => {
-                lines.extend(set(&[b"-d", b"-w"].map(only_if).concat(), "TMPDIR", b""))
-            }
-            Some(name) => lines.extend(set(b"", name, b"")),
+            Some(name) => lines.extend(export_line(name, value.as_bytes())),
             // Functions of bash, for example: `sh` can't export them, `env` can.
             None => {
-                if start.ends_with(b"exec") {
-                    start.extend(b" env");
-                }
-                start.push(b' ');
-                start.extend(self::quoted(
-                    &[name.as_bytes(), b"=", value.as_bytes()].concat(),
-                ));
+                env_arguments.push(b' ');
+                env_arguments.extend(quoted(&[name.as_bytes(), b"=", value.as_bytes()].concat()));
             }
         }
     }
-    lines.extend(start);
+
+    lines.extend(b"slurm_start() { exec");
+    if !env_arguments.is_empty() {
+        lines.extend(b" env");
+        lines.extend(env_arguments);
+    }
     lines.extend(b" \"$@\"; }\n");
     lines
+}
+
+/// The line of `sh` that exports a variable.
+fn export_line(name: &str, value: &[u8]) -> Vec<u8> {
+    let value = quoted(value);
+    let required_tests: &[&str] = match name {
+        // If the submitter's directory doesn't exist on the worker, the worker's value is kept.
+        "HOME" => &["-d"],
+        // Slurm too replaces a `TMPDIR` that the job can't write to.
+        "TMPDIR" => &["-d", "-w"],
+        _ => &[],
+    };
+
+    let mut line = Vec::new();
+    for test in required_tests {
+        line.extend(format!("[ ! {test} ").into_bytes());
+        line.extend(&value);
+        line.extend(b" ] || ");
+    }
+
+    line.extend(format!("export {name}=").into_bytes());
+    line.extend(value);
+    if name == "PATH" {
+        // The worker's `PATH` is appended to the submitter's.
+        line.extend(b"\"${PATH:+:$PATH}\"");
+    }
+    line.push(b'\n');
+    line
 }
 
 /// Quotes a word for `sh`. Only zero bytes can't be quoted, and an environment has none.

@@ -41,6 +41,8 @@ pub fn pieces(name: &str) -> Vec<Piece> {
                 ));
                 rest = &rest[digits + 2..];
             }
+            // Slurm drops the sign of a width that belongs to no letter.
+            _ if digits > 0 => rest = &rest[1..],
             _ => {
                 text.push('%');
                 rest = &rest[1..];
@@ -58,6 +60,13 @@ pub fn pieces(name: &str) -> Vec<Piece> {
 pub fn expand(name: &str, value: impl Fn(char) -> String) -> String {
     let piece = |piece| match piece {
         Piece::Text(text) => text,
+        // The width of `%J`, which is `JOB.STEP`, applies to the job.
+        Piece::Value('J', width) => {
+            let id = value('J');
+            let step_length = id.find('.').map_or(0, |dot| id.len() - dot);
+            let width = width + step_length;
+            format!("{id:0>width$}")
+        }
         // Zeros go in front of numbers alone.
         Piece::Value(letter, width) => match value(letter) {
             number if number.bytes().all(|byte| byte.is_ascii_digit()) => {
@@ -103,6 +112,8 @@ mod tests {
             ("100%x", "100arr"),
             ("%5x%03a", "arr001"),
             ("\\%a", "%a"),
+            ("%5z%3%j", "5z325"),
+            ("%4J", "0025"),
             ("plain", "plain"),
         ] {
             assert_eq!(expand(pattern, value), file, "{pattern}");

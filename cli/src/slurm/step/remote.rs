@@ -65,7 +65,7 @@ impl RemoteStep {
         Ok(serde_json::to_string(&Self { step, directory }).map_err(io::Error::from)?)
     }
 
-    /// Reads orders, and changes to the caller's directory.
+    /// Reads orders, and takes over the caller's directory, umask and limits.
     pub fn accept(text: &str) -> Result<JobStep, Failure> {
         let Self {
             mut step,
@@ -86,6 +86,8 @@ impl RemoteStep {
         let is_directory = |name: &OsString| DIRECTORIES.iter().any(|one| name == one);
         step.environment
             .retain(|(name, value)| !is_directory(name) || access(value, Access::WRITE_OK).is_ok());
+
+        step.settings.limits.apply()?;
         Ok(step)
     }
 }

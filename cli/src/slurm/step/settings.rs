@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use submission::sbatch::{OptionError, getopt::ParsedArgs, read};
 
 use super::{layout::Layout, variables::DEVICES};
-use crate::slurm::environment::Export;
+use crate::slurm::{environment::Export, limits::Limits, threads};
 
 /// A step's settings. All have defaults, because the calling `srun` may be of an older release.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -37,54 +37,41 @@ pub struct Settings {
     pub time_limit: Option<Duration>,
     /// The calling node's [`job_deadline_s`]. That of another node can differ by a second.
     pub job_deadline_s: Option<u64>,
+    /// The umask and the limits of `srun`, for the processes on other nodes.
+    pub limits: Limits,
+    /// The job's `OMP_NUM_THREADS`; `None` if the user has chosen it.
+    pub default_threads: Option<u64>,
+    /// The CPUs of each process, if the step's options say so.
+    pub cpus_per_task: Option<u64>,
 }
 
 impl Settings {
     /// Takes these options out of `given`, except `--ntasks-per-node`, which also places the step.
     pub fn take(given: &mut ParsedArgs) -> Result<Self, OptionError> {
-        let variables = [
-            ("SLURM_CPUS_PER_TASK", given.take("cpus-per-task")),
-            ("SLURM_JOB_NAME", given.take("job-name")),
-            (
-                "SLURM_NTASKS_PER_NODE",
-                given.get("ntasks-per-node").map(str::to_owned),
-            ),
-        ];
-        let mut rank = |name| {
-            given
-                .get(name)?
-                .parse::<u32>()
-                .ok()
-                .inspect(|_| given.pass(name))
-        };
-        let output = rank("output");
-        let error = rank("error");
-        let input = rank("input");
-        let seconds = |text: &str| {
-            text.parse::<u32>()
-                .map_err(|_| Malformed::new("expected a number of seconds"))
-        };
+        let cpus_per_task = cpus_per_task(given);
+        let variables = echoed_options(given);
+        let only = connected_ranks(given);
+
+        let gpus_per_task = read(given, "gpus-per-task", slurm::gpus)?.unwrap_or_default();
+        let wait_s = read(given, "wait", seconds)?.filter(|count| *count > 0);
+
+        // The processes on this node inherit from `srun`, so `SLURM_UMASK` must apply to it.
+        let limits = Limits::take(given)?;
+        limits.apply_umask();
+
         Ok(Self {
             id: next_id().unwrap_or_default(),
             export: read(given, "export", Export::parse)?.unwrap_or_default(),
-            job_deadline_s: job_deadline_s(),
             preserves: given.flag("preserve-env"),
-            variables: variables
-                .into_iter()
-                .filter_map(|(name, value)| Some((name.to_owned(), value?)))
-                .collect(),
-            gpus_per_task: read(given, "gpus-per-task", slurm::gpus)?
-                .unwrap_or_default()
-                .count,
-            only: [
-                output,
-                error.or(output).filter(|_| given.get("error").is_none()),
-                input,
-            ],
-            wait: read(given, "wait", seconds)?
-                .filter(|count| *count > 0)
-                .map(|count| Duration::from_secs(count.into())),
+            variables,
+            gpus_per_task: gpus_per_task.count,
+            only,
+            wait: wait_s.map(|count| Duration::from_secs(count.into())),
             time_limit: read(given, "time", slurm::time_limit)?.flatten(),
+            job_deadline_s: job_deadline_s(),
+            limits,
+            default_threads: threads::unchanged(),
+            cpus_per_task,
         })
     }
 
@@ -100,6 +87,54 @@ impl Settings {
             .unwrap_or_default();
         env::var(DEVICES).is_ok_and(|list| (1..list.split(',').count()).contains(&asked))
     }
+}
+
+/// The value of `--cpus-per-task`. With `--exact` or `--exclusive`, a process has only the CPUs of one of the job's tasks.
+fn cpus_per_task(given: &ParsedArgs) -> Option<u64> {
+    if let Some(text) = given.get("cpus-per-task") {
+        return text.parse().ok();
+    }
+
+    let is_exact = given.get("exact").or(given.get("exclusive")).is_some();
+    let of_job = env::var("SLURM_CPUS_PER_TASK").ok();
+    is_exact.then(|| of_job.and_then(|text| text.parse().ok()).unwrap_or(1))
+}
+
+/// The variables that repeat an option.
+fn echoed_options(given: &mut ParsedArgs) -> Vec<(String, String)> {
+    let kept = |option: &str| given.get(option).map(str::to_owned);
+    let per_node = kept("ntasks-per-node");
+    let distribution = kept("distribution");
+    let overcommit = kept("overcommit").map(|_| "1".to_owned());
+
+    let variables = [
+        ("SLURM_CPUS_PER_TASK", given.take("cpus-per-task")),
+        ("SLURM_JOB_NAME", given.take("job-name")),
+        ("SLURM_NTASKS_PER_NODE", per_node),
+        ("SLURM_DISTRIBUTION", distribution),
+        ("SLURM_OVERCOMMIT", overcommit),
+    ];
+    variables
+        .into_iter()
+        .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+        .collect()
+}
+
+/// Takes `--output`, `--error` and `--input` where they name a rank instead of a file.
+fn connected_ranks(given: &mut ParsedArgs) -> [Option<u32>; 3] {
+    let [output, error, input] = ["output", "error", "input"].map(|option| {
+        let rank = given.get(option)?.parse::<u32>().ok()?;
+        given.pass(option);
+        Some(rank)
+    });
+
+    let has_error_file = given.get("error").is_some();
+    [output, error.or(output).filter(|_| !has_error_file), input]
+}
+
+fn seconds(text: &str) -> Result<u32, Malformed> {
+    text.parse()
+        .map_err(|_| Malformed::new("expected a number of seconds"))
 }
 
 /// The end of the job's time limit, in seconds since the Unix epoch.

@@ -1,6 +1,9 @@
 //! The options of Slurm's commands and of `#SBATCH` lines, read as `getopt_long` reads them.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    io::{self, IsTerminal},
+};
 
 use clap::{Arg, ArgAction, Command};
 use cli_base::{
@@ -95,9 +98,21 @@ impl ParsedArgs {
             .unwrap_or_default()
     }
 
-    /// Whether an option without a value was given.
+    /// Whether an option was given. A variable turns one off with `0`, `no`, `false` or `F`.
     pub fn flag(&mut self, name: &str) -> bool {
-        self.take(name).is_some()
+        let is_off = |value: &str| {
+            ["0", "no", "false", "f"]
+                .iter()
+                .any(|word| value.eq_ignore_ascii_case(word))
+        };
+        self.take(name).is_some_and(|value| !is_off(&value))
+    }
+
+    /// Drops all options but these, which have blanks between them.
+    pub fn only(mut self, names: &str) -> Self {
+        self.values
+            .retain(|name, _| names.split(' ').any(|kept| kept == *name));
+        self
     }
 
     /// Passes over options, with blanks between them, that change nothing here and of which nobody needs to be told.
@@ -110,7 +125,7 @@ impl ParsedArgs {
     pub fn finish(&mut self, program: &str, passed: &str) {
         self.pass(passed);
         if let Some(remark) = self.remark() {
-            tell!("{program}: {remark}");
+            note(program, &remark);
         }
     }
 
@@ -144,6 +159,26 @@ impl ParsedArgs {
         (!names.is_empty())
             .then(|| format!("these options have no meaning here: {}", names.join(", ")))
     }
+}
+
+/// Prints a note that Slurm's command wouldn't, unless [`are_streams_merged`].
+pub fn note(program: &str, text: &str) {
+    if !are_streams_merged() {
+        tell!("{program}: {text}");
+    }
+}
+
+/// Whether stdout and stderr are the same pipe or file. Tools parse the two together, and a note would break them.
+pub fn are_streams_merged() -> bool {
+    let (Ok(stdout), Ok(stderr)) = (
+        rustix::fs::fstat(io::stdout()),
+        rustix::fs::fstat(io::stderr()),
+    ) else {
+        return false;
+    };
+
+    let is_same_file = stdout.st_dev == stderr.st_dev && stdout.st_ino == stderr.st_ino;
+    is_same_file && !io::stderr().is_terminal()
 }
 
 impl Syntax {

@@ -9,6 +9,19 @@ use proto::{
 use super::shape::Shape;
 use crate::options::Options;
 
+/// The variables that are the same in every batch script. Most say what Slurm does when a feature isn't configured.
+const CONSTANTS: [(&str, &str); 9] = [
+    ("SLURM_CLUSTER_NAME", "millgrid"),
+    ("SLURM_NODEID", "0"),
+    ("SLURM_PROCID", "0"),
+    ("SLURM_LOCALID", "0"),
+    ("SLURM_GTIDS", "0"),
+    ("SLURM_JOB_QOS", "normal"),
+    ("SLURM_NODE_ALIASES", "(null)"),
+    ("SLURM_PRIO_PROCESS", "0"),
+    ("SLURM_TOPOLOGY_ADDR_PATTERN", "node"),
+];
+
 fn given(name: &str, value: impl ToString) -> Variable {
     Variable::Given(name.to_owned(), value.to_string())
 }
@@ -84,13 +97,33 @@ pub fn per_node(total: u64, nodes: u64) -> String {
 /// The variables that a batch script of Slurm finds in its environment, but for what only the worker knows.
 pub fn of_batch_script(options: &Options, shape: &Shape, directory: &str) -> Vec<Variable> {
     let mut variables = basic(options, shape);
+    match shape.cpu_milli_per_process {
+        // The worker's default counts the CPUs of all processes.
+        Some(cpu_milli) if shape.total() > 1 => {
+            variables.push(given("OMP_NUM_THREADS", (cpu_milli / 1000).max(1)))
+        }
+        Some(_) => {}
+        None => variables.retain(|variable| variable.name() != "SLURM_CPUS_PER_TASK"),
+    }
+
+    variables.extend(of_submission(options, directory));
+    variables.extend(of_resources(options, shape));
+    variables.extend(CONSTANTS.map(|(name, value)| given(name, value)));
+
+    if shape.nodes.is_none() {
+        variables.extend(of_nodes(shape));
+    }
+    if let Some(array) = &options.tasks.array {
+        variables.extend(of_array(&array.ranges));
+    }
+    variables
+}
+
+fn of_submission(options: &Options, directory: &str) -> [Variable; 6] {
     let text = |name: &str, value: &str| given(name, template::literal(value));
-    let cpus = options
-        .resources
-        .cpus
-        .unwrap_or(DEFAULT_CPU_MILLI)
-        .div_ceil(1000);
-    variables.extend([
+    let system = rustix::system::uname();
+
+    [
         given("SLURM_JOBID", id(options)),
         given(
             "SLURM_JOB_NAME",
@@ -102,73 +135,46 @@ pub fn of_batch_script(options: &Options, shape: &Shape, directory: &str) -> Vec
         ),
         text("SLURM_JOB_USER", &cli_base::local::user::name()),
         text("SLURM_SUBMIT_DIR", directory),
-        text(
-            "SLURM_SUBMIT_HOST",
-            &rustix::system::uname().nodename().to_string_lossy(),
-        ),
-        given("SLURM_CLUSTER_NAME", "millgrid"),
+        text("SLURM_SUBMIT_HOST", &system.nodename().to_string_lossy()),
+    ]
+}
+
+fn of_resources(options: &Options, shape: &Shape) -> Vec<Variable> {
+    let resources = &options.resources;
+    let cpus = resources.cpus.unwrap_or(DEFAULT_CPU_MILLI).div_ceil(1000);
+    let nodes = shape.width();
+
+    let mut variables = vec![
         given("SLURM_CPUS_ON_NODE", cpus),
-        given(
-            "SLURM_JOB_CPUS_PER_NODE",
-            per_node(cpus * shape.width(), shape.width()),
-        ),
-    ]);
-    if shape.nodes.is_none() {
-        variables.extend(of_nodes(shape));
-    }
-    variables.extend(
-        [
-            "SLURM_NODEID",
-            "SLURM_PROCID",
-            "SLURM_LOCALID",
-            "SLURM_GTIDS",
-        ]
-        .map(|name| given(name, 0)),
-    );
+        given("SLURM_JOB_CPUS_PER_NODE", per_node(cpus * nodes, nodes)),
+    ];
     variables.extend(shape.processes.map(|count| given("SLURM_NPROCS", count)));
+
     variables.extend(shape.mib_per_cpu.map(|mib| given("SLURM_MEM_PER_CPU", mib)));
     variables.extend(shape.mib_per_gpu.map(|mib| given("SLURM_MEM_PER_GPU", mib)));
-    variables.extend(
-        options
-            .resources
-            .mem
-            .map(|mib| given("SLURM_MEM_PER_NODE", mib)),
-    );
-    if let Some(gpus) = options.resources.gpus.map(u64::from) {
-        variables.extend([
-            given("SLURM_GPUS", gpus * shape.width()),
-            given("SLURM_GPUS_ON_NODE", gpus),
-        ]);
+    variables.extend(resources.mem.map(|mib| given("SLURM_MEM_PER_NODE", mib)));
+
+    if let Some(gpus) = resources.gpus.map(u64::from) {
+        variables.push(given("SLURM_GPUS", gpus * nodes));
+        variables.push(given("SLURM_GPUS_ON_NODE", gpus));
         variables.extend(shape.nodes.map(|_| given("SLURM_GPUS_PER_NODE", gpus)));
     }
-    if let Some(array) = &options.tasks.array {
-        let ranges = &array.ranges;
-        let last =
-            |range: &IndexRange| range.first + range.count().saturating_sub(1) * range.stride();
-        variables.extend([
-            given(
-                "SLURM_ARRAY_TASK_COUNT",
-                ranges.iter().map(IndexRange::count).sum::<u64>(),
-            ),
-            given(
-                "SLURM_ARRAY_TASK_MIN",
-                ranges
-                    .iter()
-                    .map(|range| range.first)
-                    .min()
-                    .unwrap_or_default(),
-            ),
-            given(
-                "SLURM_ARRAY_TASK_MAX",
-                ranges.iter().map(last).max().unwrap_or_default(),
-            ),
-            given(
-                "SLURM_ARRAY_TASK_STEP",
-                ranges.first().map_or(1, IndexRange::stride),
-            ),
-        ]);
-    }
     variables
+}
+
+fn of_array(ranges: &[IndexRange]) -> [Variable; 4] {
+    let last = |range: &IndexRange| range.first + range.count().saturating_sub(1) * range.stride();
+    let count: u64 = ranges.iter().map(IndexRange::count).sum();
+    let lowest = ranges.iter().map(|range| range.first).min();
+    let highest = ranges.iter().map(last).max();
+    let step = ranges.first().map_or(1, IndexRange::stride);
+
+    [
+        given("SLURM_ARRAY_TASK_COUNT", count),
+        given("SLURM_ARRAY_TASK_MIN", lowest.unwrap_or_default()),
+        given("SLURM_ARRAY_TASK_MAX", highest.unwrap_or_default()),
+        given("SLURM_ARRAY_TASK_STEP", step),
+    ]
 }
 
 /// Updates the variables that name a job's queue and size, after the grid has settled these.
