@@ -19,41 +19,44 @@ pub fn pieces(name: &str) -> Vec<Piece> {
     if name.contains('\\') {
         return vec![Piece::Text(name.replace('\\', ""))];
     }
+
     let mut pieces = Vec::new();
-    let mut text = String::new();
     let mut rest = name;
-    while let Some(at) = rest.find('%') {
-        text.push_str(&rest[..at]);
-        rest = &rest[at..];
-        let digits = rest[1..].bytes().take_while(u8::is_ascii_digit).count();
-        match rest[1 + digits..].chars().next() {
-            Some('%') if digits == 0 => {
-                text.push('%');
-                rest = &rest[2..];
-            }
-            Some(letter) if LETTERS.contains(letter) => {
-                if !text.is_empty() {
-                    pieces.push(Piece::Text(std::mem::take(&mut text)));
-                }
-                pieces.push(Piece::Value(
-                    letter,
-                    rest[1..=digits].parse().unwrap_or(0).min(MAX_WIDTH),
-                ));
-                rest = &rest[digits + 2..];
-            }
-            // Slurm drops the sign of a width that belongs to no letter.
-            _ if digits > 0 => rest = &rest[1..],
-            _ => {
-                text.push('%');
-                rest = &rest[1..];
-            }
-        }
+    while let Some((before, after)) = rest.split_once('%') {
+        let (piece, unread) = after_percent(after);
+        push(&mut pieces, Piece::Text(before.to_owned()));
+        push(&mut pieces, piece);
+        rest = unread;
     }
-    text.push_str(rest);
-    if !text.is_empty() {
-        pieces.push(Piece::Text(text));
-    }
+
+    push(&mut pieces, Piece::Text(rest.to_owned()));
     pieces
+}
+
+/// The meaning of a `%` in front of this text, and the text that is still to be read.
+fn after_percent(text: &str) -> (Piece, &str) {
+    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    let width: usize = text[..digits].parse().unwrap_or(0);
+
+    match text[digits..].chars().next() {
+        Some(letter) if LETTERS.contains(letter) => (
+            Piece::Value(letter, width.min(MAX_WIDTH)),
+            &text[digits + 1..],
+        ),
+        // Slurm drops the sign of a width that belongs to no letter.
+        _ if digits > 0 => (Piece::Text(String::new()), text),
+        Some('%') => (Piece::Text("%".to_owned()), &text[1..]),
+        _ => (Piece::Text("%".to_owned()), text),
+    }
+}
+
+/// Adds a piece, and joins texts that follow each other.
+fn push(pieces: &mut Vec<Piece>, piece: Piece) {
+    match (pieces.last_mut(), piece) {
+        (_, Piece::Text(text)) if text.is_empty() => {}
+        (Some(Piece::Text(last)), Piece::Text(text)) => last.push_str(&text),
+        (_, piece) => pieces.push(piece),
+    }
 }
 
 /// The name, with what `value` says for each letter.
