@@ -3,7 +3,7 @@
 mod signal;
 
 use cli_base::{
-    connection::{context::Context, worker_names},
+    connection::context::Context,
     failure::Failure,
     grammar::{
         selector::{JobRef, Selector},
@@ -174,7 +174,7 @@ impl Selection {
         within: Option<&Target>,
         grid: &client::Grid,
     ) -> Result<Vec<Target>, Failure> {
-        let mut lines = listing::lines(grid, &self.filter(within, grid).await?).await?;
+        let mut lines = listing::lines(grid, &self.filter(within)?).await?;
         lines.retain(|line| self.has_settings_of(line));
 
         let takes_whole_jobs = self.states.is_none() && self.nodes.is_empty() && within.is_none();
@@ -195,11 +195,7 @@ impl Selection {
             .collect())
     }
 
-    async fn filter(
-        &self,
-        within: Option<&Target>,
-        grid: &client::Grid,
-    ) -> Result<Filter, Failure> {
+    fn filter(&self, within: Option<&Target>) -> Result<Filter, Failure> {
         // Without users or job IDs, only the caller's jobs are selected.
         let mut users = self.users.clone();
         if users.is_empty() && within.is_none() {
@@ -217,7 +213,7 @@ impl Selection {
             names: self.names.clone(),
             partitions: self.partitions.clone(),
             accounts: self.accounts.clone(),
-            nodes: worker_names::resolve(grid, &self.nodes).await?,
+            nodes: self.nodes.clone(),
             ended_since: Timestamp::now(),
             spread: false,
             reasons: false,
