@@ -84,6 +84,7 @@ mod scripts;
 mod sharing;
 mod shipping;
 mod slurm;
+mod slurm_jobs;
 mod staging;
 #[path = "../store_suite/mod.rs"]
 mod store_suite;
