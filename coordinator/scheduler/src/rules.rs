@@ -26,6 +26,8 @@
 //!   under shared limits, an allowance for children beyond a budget, and commands' own exit codes.
 //! - **11**: evictions that make room under a shared limit, and superseded results that stay readable for `job:` inputs.
 //!   Faults of workers' GPUs, and each attempt's use of its GPUs. Stall limits.
+//!   Faults of workers' GPUs, and each attempt's use of its GPUs.
+//!   Dependencies on any end but success.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
@@ -164,6 +166,8 @@ pub enum Feature {
     ReadableSuperseded,
     /// A manifest labels unchanged inputs and names its provenance. A retry may discard checkpoints.
     Provenance,
+    /// A job may wait for another to fail, be cancelled or be skipped.
+    AfterUnsuccessful,
     /// A worker with a faulty GPU gets no tasks with GPUs, and its pool learns nothing from it.
     GpuFaults,
     /// An attempt keeps its use of its GPUs.
@@ -228,6 +232,7 @@ impl Feature {
             | Self::Parking
             | Self::OwnExitCodes => 10,
             Self::Exits
+            | Self::AfterUnsuccessful
             | Self::SharedLimitPreemption
             | Self::Provenance
             | Self::ReadableSuperseded

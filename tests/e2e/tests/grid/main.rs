@@ -84,6 +84,7 @@ mod scripts;
 mod sharing;
 mod shipping;
 mod slurm;
+mod slurm_jobs;
 mod srun_signals;
 mod staging;
 mod stalls;
