@@ -60,10 +60,15 @@ pub(super) const SYNTAX: Syntax = Syntax {
 const IGNORED_STEP_OPTIONS: &str = "cpu-bind cpu-freq exact exclusive gpus gpus-per-node gres hint mem mem-bind mem-per-cpu \
     overcommit overlap quiet threads-per-core unbuffered verbose";
 /// The variables that stand for a step's options.
-const VARIABLES: &str = "chdir=SLURM_WORKING_DIR cpus-per-task=SRUN_CPUS_PER_TASK distribution=SLURM_DISTRIBUTION \
+const VARIABLES: &str = "chdir=SLURM_REMOTE_CWD chdir=SLURM_WORKING_DIR \
+    cpus-per-task=SRUN_CPUS_PER_TASK distribution=SLURM_DISTRIBUTION \
     error=SLURM_STDERRMODE export=SLURM_EXPORT_ENV export=SRUN_EXPORT_ENV gpus-per-task=SLURM_GPUS_PER_TASK \
     input=SLURM_STDINMODE kill-on-bad-exit=SLURM_KILL_BAD_EXIT label=SLURM_LABELIO mpi=SLURM_MPI_TYPE \
     open-mode=SLURM_OPEN_MODE output=SLURM_STDOUTMODE time=SLURM_TIMELIMIT wait=SLURM_WAIT";
+
+/// The irregular variables that stand for the options of a new job. Of two for one option, the later counts.
+const JOB_VARIABLES: &str = "mem=SLURM_MEM_PER_NODE nodes=SLURM_JOB_NUM_NODES nodes=SLURM_NNODES \
+    ntasks=SLURM_NPROCS ntasks=SLURM_NTASKS";
 
 /// The result of trying to run a step.
 pub enum StepOutcome {
@@ -277,7 +282,7 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
     let given = SYNTAX
         .parse(words)?
         .or_variables(VARIABLES)
-        .or_variables("mem=SLURM_MEM_PER_NODE nodes=SLURM_NNODES");
+        .or_variables(JOB_VARIABLES);
     let mut given = given
         .over(SYNTAX.environment("SRUN_"))
         .over(SYNTAX.environment("SLURM_"));
@@ -341,7 +346,9 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
         context,
     )
     .await?;
-    built.notes.iter().for_each(|note| tell!("srun: {note}"));
+    for note in &built.notes {
+        submission::sbatch::getopt::note("srun", note);
+    }
     if tests {
         return batch::test("srun", built, context).await;
     }

@@ -25,9 +25,8 @@
 //! - **10**: results that name their attempt, one admission for all runnable work, outboxes that keep every end, reservations
 //!   under shared limits, an allowance for children beyond a budget, and commands' own exit codes.
 //! - **11**: evictions that make room under a shared limit, and superseded results that stay readable for `job:` inputs.
-//!   Faults of workers' GPUs, and each attempt's use of its GPUs. Stall limits.
-//!   Faults of workers' GPUs, and each attempt's use of its GPUs.
-//!   Dependencies on any end but success.
+//!   Faults of workers' GPUs, and each attempt's use of its GPUs. Stall limits, the provenance of results, and dependencies
+//!   on any end but success.
 
 use proto::{ErrorReason, internal::RaiseRules};
 

@@ -370,6 +370,7 @@ class GridExecutor(Executor):
             spec.inputs.add(source=client._shared.url(name), path=f"inputs/{name}")
         self._add_calls(spec, chunks)
         spec.labels[LABEL] = self.id
+        client._resolve_worker_names([spec])
         begun = self._watch.begin()
         job = Job(line, [])
         known = client._grid.call(SUBMIT_JOB, jobs.SubmitJobRequest(request_id=request_id(), spec=spec))
