@@ -180,8 +180,8 @@ impl Listing {
         let target = link.canonicalize().ok()?;
         let found = fs::metadata(&target).ok()?;
         let parent = link.parent()?.canonicalize().ok()?;
-        let mut parents = self.link_parents.iter().chain([&parent]);
-        let is_cycle = parents.any(|parent| parent.starts_with(&target));
+        let is_in_target = |directory: &PathBuf| directory.starts_with(&target);
+        let is_cycle = is_in_target(&parent) || self.link_parents.iter().any(is_in_target);
         if is_cycle || !(found.is_file() || found.is_dir()) {
             return None;
         }
