@@ -22,7 +22,7 @@ use proto::v1::{
 use submission::sbatch::getopt::Syntax;
 use tonic::Code;
 
-use super::{step, wrapper::REQUEUE};
+use super::{listing, step, wrapper::REQUEUE};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "scontrol",
@@ -116,55 +116,56 @@ async fn change_one(verb: &str, selector: &Selector, context: &Context) -> Resul
 /// Stops and requeues the running ones of these tasks, and runs the finished ones again.
 async fn requeue(grid: &client::Grid, job_id: u64, ranges: Vec<IndexRange>) -> Result<(), Failure> {
     // The grid refuses each call that finds no task to act on, so the tasks are looked up first.
-    let has_any = async |states: &[TaskState]| {
-        let states = states.iter().map(|state| i32::from(*state)).collect();
-        let request = ListTasksRequest {
-            job_id,
-            ranges: ranges.clone(),
-            states,
-            ..ListTasksRequest::default()
-        };
-        let mut found = false;
-        let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
-            found = !tasks.is_empty();
-            !found
-        });
-        pages.await?;
-        Ok::<_, Failure>(found)
-    };
-    let runs = has_any(&[TaskState::Leased, TaskState::Running]).await?;
-    let ended = has_any(&[
-        TaskState::Succeeded,
-        TaskState::Failed,
-        TaskState::Cancelled,
-        TaskState::Skipped,
-    ])
-    .await?;
-    if !runs && !ended {
+    let any_runs = has_task(grid, job_id, &ranges, &listing::STARTED_TASK_STATES).await?;
+    let any_ended = has_task(grid, job_id, &ranges, &listing::ENDED_TASK_STATES).await?;
+    if !any_runs && !any_ended {
         return Err(
             Failure::conflict(format!("Job is pending execution for job {job_id}"))
                 .hint("only running and finished jobs can be requeued"),
         );
     }
-    if runs {
-        grid.jobs()
-            .requeue(RequeueJobRequest {
-                request_id: String::new(),
-                job_id,
-                ranges: ranges.clone(),
-            })
-            .await?;
+
+    if any_runs {
+        let request = RequeueJobRequest {
+            request_id: String::new(),
+            job_id,
+            ranges: ranges.clone(),
+        };
+        grid.jobs().requeue(request).await?;
     }
-    if ended {
-        grid.jobs()
-            .retry(RetryJobRequest {
-                job_id,
-                ranges,
-                ..RetryJobRequest::default()
-            })
-            .await?;
+
+    if any_ended {
+        let request = RetryJobRequest {
+            job_id,
+            ranges,
+            ..RetryJobRequest::default()
+        };
+        grid.jobs().retry(request).await?;
     }
     Ok(())
+}
+
+/// Whether one of these tasks is in one of these states.
+async fn has_task(
+    grid: &client::Grid,
+    job_id: u64,
+    ranges: &[IndexRange],
+    states: &[TaskState],
+) -> Result<bool, Failure> {
+    let request = ListTasksRequest {
+        job_id,
+        ranges: ranges.to_vec(),
+        states: states.iter().map(|state| i32::from(*state)).collect(),
+        ..ListTasksRequest::default()
+    };
+
+    let mut found = false;
+    let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
+        found = !tasks.is_empty();
+        !found
+    });
+    pages.await?;
+    Ok(found)
 }
 
 /// Whether this is called within the job that it names.

@@ -21,8 +21,8 @@ use cli_base::{
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use proto::v1::{
-    ExplainJobRequest, GetCallerRequest, Job, JobState, ListJobsRequest, ListTasksRequest, Task,
-    TaskState,
+    ExplainJobRequest, GetCallerRequest, IndexRange, Job, JobState, ListJobsRequest,
+    ListTasksRequest, Task, TaskState,
 };
 use submission::sbatch::{self, OptionError, getopt::ParsedArgs};
 use tonic::Code;
@@ -41,6 +41,17 @@ const EXPLAINED_JOBS: usize = 20;
 const MAX_LOOKBACK: Duration = Duration::from_secs(2 * 86_400);
 /// The label of an array with one element, which nothing else tells from a plain job.
 pub const ARRAY_LABEL: &str = "slurm_array";
+
+const WAITING_TASK_STATES: [TaskState; 2] = [TaskState::Waiting, TaskState::Queued];
+/// The states of tasks that are on a worker.
+pub const STARTED_TASK_STATES: [TaskState; 2] = [TaskState::Leased, TaskState::Running];
+/// The states of tasks that have ended.
+pub const ENDED_TASK_STATES: [TaskState; 4] = [
+    TaskState::Succeeded,
+    TaskState::Failed,
+    TaskState::Cancelled,
+    TaskState::Skipped,
+];
 
 /// The selection of jobs, and the level of detail.
 #[derive(Debug, Clone)]
@@ -91,6 +102,12 @@ pub enum Part {
     Element(Box<Task>),
     /// Elements of an array that wait: `0-3,7%2`.
     Waiting(String),
+}
+
+impl Part {
+    fn element(task: Task) -> Self {
+        Self::Element(Box::new(task))
+    }
 }
 
 impl Line {
@@ -164,68 +181,25 @@ pub fn nodes(given: &mut ParsedArgs, option: &'static str) -> Result<Vec<String>
 
 /// All lines, by the jobs' numbers.
 pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Failure> {
-    let own = cli_base::local::user::name();
-    let me = caller(grid).await;
-    let is_mine = |job: &Job| me.as_deref() == Some(job.owner.as_str());
-    let user = |job: &Job| {
-        if is_mine(job) && !own.is_empty() {
-            own.clone()
-        } else {
-            job.owner.clone()
-        }
-    };
-    // If only the caller's jobs are wanted, the grid can do the filtering.
-    let mine = !filter.users.is_empty()
-        && filter
-            .users
-            .iter()
-            .all(|user| *user == own || Some(user) == me.as_ref());
-    let chosen = jobs(grid, filter, mine).await?;
-    let wanted = |(job, _): &(Job, Vec<_>)| {
-        let among =
-            |list: &[String], word: &str| list.is_empty() || list.iter().any(|one| one == word);
-        among(&filter.names, &job.name)
-            && among(&filter.partitions, &job.queue)
-            && among(
-                &filter.accounts,
-                job.labels.get("account").map_or("", String::as_str),
-            )
-            && (among(&filter.users, &user(job)) || among(&filter.users, &job.owner))
-    };
-    let chosen: Vec<_> = chosen.into_iter().filter(wanted).collect();
-    let parts = chosen.into_iter().map(|(job, ranges)| async move {
-        let job = if job.spec.is_some() {
-            job
-        } else {
-            context::job(grid, job.id).await?
-        };
-        let parts = parts(grid, &job, ranges, filter).await?;
-        Ok::<_, Failure>((Arc::new(job), parts))
-    });
+    let caller = Caller::identify(grid).await;
+    let mut selected = jobs(grid, filter, caller.is_only(&filter.users)).await?;
+    selected.retain(|(job, _)| filter.admits_job(job, caller.user_of(job)));
+
+    let reads = selected
+        .into_iter()
+        .map(|(job, ranges)| read_job(grid, job, ranges, filter));
+    let mut found = pin!(stream::iter(reads).buffered(PARALLEL_CALLS));
+
     let mut lines: Vec<Line> = Vec::new();
-    let mut found = pin!(stream::iter(parts).buffered(PARALLEL_CALLS));
     while let Some((job, parts)) = found.try_next().await? {
-        let user = user(&job);
-        let line = |part| Line {
+        let of_job = parts.into_iter().map(|part| Line {
             job: job.clone(),
             part,
-            user: user.clone(),
+            user: caller.user_of(&job).to_owned(),
             reason: "None",
-        };
-        let is_there = |line: &Line| {
-            filter.nodes.is_empty()
-                || line
-                    .tasks()
-                    .iter()
-                    .any(|task| filter.nodes.contains(&task.worker))
-        };
-        lines.extend(
-            parts
-                .into_iter()
-                .map(line)
-                .filter(is_there)
-                .filter(|line| filter.states.contain(line.state())),
-        );
+        });
+        lines.extend(of_job.filter(|line| filter.admits_line(line)));
+
         if lines.len() > MAX_LINES {
             return Err(Failure::usage(
                 "",
@@ -233,134 +207,214 @@ pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Fa
             ));
         }
     }
+
     if filter.reasons {
         explain(grid, &mut lines).await;
     }
     Ok(lines)
 }
 
-/// The caller's name in the grid. If the call fails, no job counts as the caller's.
-async fn caller(grid: &client::Grid) -> Option<String> {
-    grid.identities()
-        .caller(GetCallerRequest {})
-        .await
-        .ok()
-        .map(|caller| caller.name)
+impl Filter {
+    fn admits_job(&self, job: &Job, user: &str) -> bool {
+        let account = job.labels.get("account").map_or("", String::as_str);
+        let is_of_user = admits(&self.users, user) || admits(&self.users, &job.owner);
+
+        is_of_user
+            && admits(&self.names, &job.name)
+            && admits(&self.partitions, &job.queue)
+            && admits(&self.accounts, account)
+    }
+
+    fn admits_line(&self, line: &Line) -> bool {
+        let is_on_node = |task: &Task| self.nodes.contains(&task.worker);
+        let is_on_nodes = self.nodes.is_empty() || line.tasks().iter().any(is_on_node);
+
+        is_on_nodes && self.states.contain(line.state())
+    }
 }
 
-type SelectedJobs = Vec<(Job, Vec<proto::v1::IndexRange>)>;
+/// Whether an option's list has this word. An empty list admits every word.
+pub fn admits(list: &[String], word: &str) -> bool {
+    list.is_empty() || list.iter().any(|one| one == word)
+}
 
-async fn jobs(grid: &client::Grid, filter: &Filter, mine: bool) -> Result<SelectedJobs, Failure> {
-    if !filter.selectors.is_empty() {
-        let mut named: BTreeMap<u64, Vec<_>> = BTreeMap::new();
-        for selector in &filter.selectors {
-            let JobRef::Id(id) = selector.job else {
-                continue;
-            };
-            match named.entry(id) {
-                Entry::Vacant(new) => _ = new.insert(selector.tasks.clone()),
-                // A selector for the whole job overrides selectors for some of its tasks.
-                Entry::Occupied(known) if selector.tasks.is_empty() || known.get().is_empty() => {
-                    known.into_mut().clear();
-                }
-                Entry::Occupied(known) => known.into_mut().extend(selector.tasks.iter().copied()),
-            }
+/// The two names of the user who asks.
+struct Caller {
+    local_name: String,
+    /// `None` if the grid didn't tell it; then no job counts as the caller's.
+    grid_name: Option<String>,
+}
+
+impl Caller {
+    async fn identify(grid: &client::Grid) -> Self {
+        let answer = grid.identities().caller(GetCallerRequest {}).await;
+        Self {
+            local_name: cli_base::local::user::name(),
+            grid_name: answer.ok().map(|caller| caller.name),
         }
-        let found = named.into_iter().map(|(id, ranges)| async move {
-            match context::job(grid, id).await {
-                Ok(job) => Ok(Some((job, ranges))),
-                Err(Failure::Grid(error)) if error.code() == Code::NotFound => Ok(None),
-                Err(failure) => Err(failure),
-            }
-        });
-        let found: Vec<Option<_>> = stream::iter(found)
-            .buffered(PARALLEL_CALLS)
-            .try_collect()
-            .await?;
-        return Ok(found.into_iter().flatten().collect());
     }
-    let states = |states: &[JobState]| states.iter().map(|state| i32::from(*state)).collect();
-    let request = ListJobsRequest {
-        all: !mine,
-        states: states(ACTIVE_STATES),
+
+    /// The name under which a job is listed. Tools look for their jobs under the local name.
+    fn user_of<'a>(&'a self, job: &'a Job) -> &'a str {
+        let is_own = self.grid_name.as_ref() == Some(&job.owner);
+        if is_own && !self.local_name.is_empty() {
+            &self.local_name
+        } else {
+            &job.owner
+        }
+    }
+
+    /// Whether a list of users names nobody else, so that the grid can do the filtering.
+    fn is_only(&self, users: &[String]) -> bool {
+        let is_caller =
+            |user: &String| *user == self.local_name || Some(user) == self.grid_name.as_ref();
+        !users.is_empty() && users.iter().all(is_caller)
+    }
+}
+
+type SelectedJobs = Vec<(Job, Vec<IndexRange>)>;
+
+async fn jobs(
+    grid: &client::Grid,
+    filter: &Filter,
+    only_own: bool,
+) -> Result<SelectedJobs, Failure> {
+    if !filter.selectors.is_empty() {
+        return named_jobs(grid, &filter.selectors).await;
+    }
+
+    let request = |states: &[JobState]| ListJobsRequest {
+        all: !only_own,
+        states: states.iter().map(|state| i32::from(*state)).collect(),
         ..ListJobsRequest::default()
     };
-    let mut found = grid.jobs().list_up_to(request, None).await?;
+    let mut found = grid.jobs().list_up_to(request(ACTIVE_STATES), None).await?;
+
     if filter.states.any_ended() {
-        let created_after = filter
-            .ended_since
-            .checked_sub(MAX_LOOKBACK)
-            .ok()
-            .map(proto_time);
+        let earliest_submit = filter.ended_since.checked_sub(MAX_LOOKBACK).ok();
         let request = ListJobsRequest {
-            all: !mine,
-            states: states(FINAL_STATES),
-            created_after,
-            ..ListJobsRequest::default()
+            created_after: earliest_submit.map(proto_time),
+            ..request(FINAL_STATES)
         };
         let ended = grid.jobs().list_up_to(request, None).await?;
-        found.extend(
-            ended
-                .into_iter()
-                .filter(|job| moment(job.end_time).is_none_or(|end| end >= filter.ended_since)),
-        );
+
+        let is_recent =
+            |job: &Job| moment(job.end_time).is_none_or(|end| end >= filter.ended_since);
+        found.extend(ended.into_iter().filter(is_recent));
     }
+
     found.sort_by_key(|job| job.id);
     // A job that ended between the two listings is in both.
     found.dedup_by_key(|job| job.id);
     Ok(found.into_iter().map(|job| (job, Vec::new())).collect())
 }
 
-/// The lines of one job.
-async fn parts(
+/// Those of the selected jobs that exist.
+pub async fn named_jobs(
     grid: &client::Grid,
-    job: &Job,
-    ranges: Vec<proto::v1::IndexRange>,
+    selectors: &[Selector],
+) -> Result<SelectedJobs, Failure> {
+    let reads = ranges_by_job(selectors)
+        .into_iter()
+        .map(|(id, ranges)| async move {
+            match context::job(grid, id).await {
+                Ok(job) => Ok(Some((job, ranges))),
+                Err(Failure::Grid(error)) if error.code() == Code::NotFound => Ok(None),
+                Err(failure) => Err(failure),
+            }
+        });
+
+    let found: Vec<Option<_>> = stream::iter(reads)
+        .buffered(PARALLEL_CALLS)
+        .try_collect()
+        .await?;
+    Ok(found.into_iter().flatten().collect())
+}
+
+/// The selected tasks of each job; empty: all of them.
+fn ranges_by_job(selectors: &[Selector]) -> BTreeMap<u64, Vec<IndexRange>> {
+    let mut ranges = BTreeMap::new();
+    for selector in selectors {
+        let JobRef::Id(id) = selector.job else {
+            continue;
+        };
+        match ranges.entry(id) {
+            Entry::Vacant(new) => _ = new.insert(selector.tasks.clone()),
+            // A selector for the whole job overrides selectors for some of its tasks.
+            Entry::Occupied(known) if selector.tasks.is_empty() || known.get().is_empty() => {
+                known.into_mut().clear();
+            }
+            Entry::Occupied(known) => known.into_mut().extend(selector.tasks.iter().copied()),
+        }
+    }
+    ranges
+}
+
+/// A job with its spec, which listings leave out, and the parts that its lines show.
+async fn read_job(
+    grid: &client::Grid,
+    job: Job,
+    ranges: Vec<IndexRange>,
     filter: &Filter,
-) -> Result<Vec<Part>, Failure> {
+) -> Result<(Arc<Job>, Vec<Part>), Failure> {
+    let job = match job.spec {
+        Some(_) => job,
+        None => context::job(grid, job.id).await?,
+    };
     let request = ListTasksRequest {
         job_id: job.id,
         ranges,
         ..ListTasksRequest::default()
     };
-    if job.nodes > 0 {
-        let mut nodes = Vec::new();
-        let pages = grid.jobs().each_page_of_tasks(
-            ListTasksRequest {
-                ranges: Vec::new(),
-                ..request
-            },
-            |tasks| {
-                nodes.extend(tasks);
-                true
-            },
-        );
-        pages.await?;
-        return Ok(vec![Part::Nodes(nodes)]);
-    }
-    if !is_array(job) {
+
+    let parts = if job.nodes > 0 {
+        vec![Part::Nodes(node_tasks(grid, job.id).await?)]
+    } else if is_array(&job) {
+        elements(grid, &job, request, filter).await?
+    } else {
         let tasks = grid.jobs().list_tasks(request).await?.tasks;
-        return Ok(vec![Part::Whole(tasks.into_iter().next().map(Box::new))]);
-    }
-    let started = [TaskState::Leased, TaskState::Running].into_iter();
-    let ended = [
-        TaskState::Succeeded,
-        TaskState::Failed,
-        TaskState::Cancelled,
-        TaskState::Skipped,
-    ];
-    let ended = ended.into_iter().filter(|_| filter.states.any_ended());
-    let states: Vec<i32> = started.chain(ended).map(i32::from).collect();
+        vec![Part::Whole(tasks.into_iter().next().map(Box::new))]
+    };
+    Ok((Arc::new(job), parts))
+}
+
+async fn node_tasks(grid: &client::Grid, job_id: u64) -> Result<Vec<Task>, Failure> {
+    let request = ListTasksRequest {
+        job_id,
+        ..ListTasksRequest::default()
+    };
+
+    let mut nodes = Vec::new();
+    let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
+        nodes.extend(tasks);
+        true
+    });
+    pages.await?;
+    Ok(nodes)
+}
+
+/// The parts of an array: first the elements that wait, then each of the others.
+async fn elements(
+    grid: &client::Grid,
+    job: &Job,
+    request: ListTasksRequest,
+    filter: &Filter,
+) -> Result<Vec<Part>, Failure> {
     let mut parts = Vec::new();
     if filter.states.contain(state::PENDING) {
         parts = waiting(grid, job, request.clone(), filter.spread).await?;
     }
-    let pages = grid
-        .jobs()
-        .each_page_of_tasks(ListTasksRequest { states, ..request }, |tasks| {
-            parts.extend(tasks.into_iter().map(|task| Part::Element(Box::new(task))));
-            parts.len() <= MAX_LINES
-        });
+
+    let mut states = STARTED_TASK_STATES.map(i32::from).to_vec();
+    if filter.states.any_ended() {
+        states.extend(ENDED_TASK_STATES.map(i32::from));
+    }
+
+    let request = ListTasksRequest { states, ..request };
+    let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
+        parts.extend(tasks.into_iter().map(Part::element));
+        parts.len() <= MAX_LINES
+    });
     pages.await?;
     Ok(parts)
 }
@@ -372,41 +426,41 @@ async fn waiting(
     spread: bool,
 ) -> Result<Vec<Part>, Failure> {
     let counts = job.tasks.unwrap_or_default();
-    if counts.waiting + counts.queued == 0 {
+    let waiting_count = counts.waiting + counts.queued;
+    if waiting_count == 0 {
         return Ok(Vec::new());
     }
-    let states = [TaskState::Waiting, TaskState::Queued]
-        .map(i32::from)
-        .to_vec();
+
+    let states = WAITING_TASK_STATES.map(i32::from).to_vec();
+    let request = ListTasksRequest { states, ..request };
     let mut tasks = Vec::new();
     let mut pages = 0;
-    let all = grid
-        .jobs()
-        .each_page_of_tasks(ListTasksRequest { states, ..request }, |page| {
-            tasks.extend(page);
-            pages += 1;
-            pages < PENDING_PAGES || (spread && tasks.len() <= MAX_LINES)
-        });
+    let all = grid.jobs().each_page_of_tasks(request, |page| {
+        tasks.extend(page);
+        pages += 1;
+        pages < PENDING_PAGES || (spread && tasks.len() <= MAX_LINES)
+    });
     all.await?;
+
     // The last element that waits has a line of its own, as in Slurm.
-    if spread || (tasks.len() == 1 && job.task_count > 1) {
-        return Ok(tasks
-            .into_iter()
-            .map(|task| Part::Element(Box::new(task)))
-            .collect());
+    let is_last = tasks.len() == 1 && job.task_count > 1;
+    if spread || is_last || tasks.is_empty() {
+        return Ok(tasks.into_iter().map(Part::element).collect());
     }
-    if tasks.is_empty() {
-        return Ok(Vec::new());
-    }
-    let mut indexes = ranges(tasks.iter().map(|task| task.index));
-    if pages == PENDING_PAGES && (tasks.len() as u64) < counts.waiting + counts.queued {
-        indexes.push_str(",...");
-    }
+
+    let is_cut = pages == PENDING_PAGES && (tasks.len() as u64) < waiting_count;
+    Ok(vec![Part::Waiting(index_list(job, &tasks, is_cut))])
+}
+
+/// `0-3,7%2`.
+fn index_list(job: &Job, tasks: &[Task], is_cut: bool) -> String {
+    let indexes = ranges(tasks.iter().map(|task| task.index));
+    let rest = if is_cut { ",..." } else { "" };
+
     match job.spec.as_ref().map_or(0, |spec| spec.max_running) {
-        0 => {}
-        limit => indexes.push_str(&format!("%{limit}")),
+        0 => format!("{indexes}{rest}"),
+        limit => format!("{indexes}{rest}%{limit}"),
     }
-    Ok(vec![Part::Waiting(indexes)])
 }
 
 fn is_array(job: &Job) -> bool {
