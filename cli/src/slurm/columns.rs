@@ -1,33 +1,46 @@
-//! The columns of `squeue` and `sacct`.
+//! The values in the columns of `squeue` and `sacct`, and in the records of `scontrol show job`.
 
-use std::time::Duration;
+mod clock;
+pub mod hosts;
+pub mod sizes;
+mod users;
 
-use cli_base::{
-    grammar::needs::DEFAULT_CPU_MILLI,
-    view::times::{Moment, between, moment},
-};
-use jiff::{Timestamp, tz::TimeZone};
+use std::{collections::BTreeSet, time::Duration};
+
+use cli_base::view::times::Moment;
 use proto::{
     constraint::WORKER_LABEL,
-    v1::{Cause, Constraint, Resources},
+    limits::PRIORITY,
+    v1::{Constraint, Dependency, DependencyCondition},
 };
 use submission::sbatch::GPU_MODEL_LABEL;
 
+use self::sizes::Tres;
+pub use self::{
+    clock::{Clock, date_line},
+    users::Users,
+};
 use super::{
     layout::Field,
     listing::{Line, Part},
     state, wrapper,
 };
 
-/// The content of a column.
+/// The name of every grid, to Slurm's commands.
+pub const CLUSTER: &str = "millgrid";
+/// The quality of service of every job: Slurm's default one.
+pub const QOS: &str = "normal";
+
+/// The content of a column. Those that start with `Step` describe a job's script, which Slurm lists as the step `batch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Column {
     Account,
     ArrayJob,
     ArrayTask,
+    BatchHost,
     Comment,
     Cpus,
-    CpusPerNode,
+    CpusPerProcess,
     CpuSeconds,
     CpuTime,
     CpuUsed,
@@ -36,46 +49,63 @@ pub enum Column {
     ElapsedSeconds,
     Eligible,
     End,
+    ExcludedNodes,
     ExitCode,
     Features,
+    /// What Slurm prints where a feature isn't configured.
+    Fixed(&'static str),
+    Flags,
     Gpus,
+    Group,
+    GroupId,
     Id,
+    Licenses,
     Memory,
-    MemoryMib,
     MemoryUsed,
+    MinCpus,
+    MinMemory,
     Name,
+    Nice,
     Nodes,
     NodeCount,
     NodesOrReason,
     Number,
     Partition,
+    PendingSeconds,
+    Preferences,
     Priority,
+    PriorityFraction,
     Processes,
+    ProcessesPerNode,
     Reason,
+    RequestedNodes,
+    Requeue,
+    Reserved,
+    ReservedCpuSeconds,
+    ReservedCpuTime,
+    Restarts,
+    Scratch,
     Start,
     State,
     StateCode,
+    Stderr,
+    Stdin,
+    Stdout,
+    StepCpus,
+    StepId,
+    StepTres,
     Submit,
+    SubmitHost,
     TimeLeft,
     TimeLimit,
     TimeLimitMinutes,
     TresAllocated,
     TresRequested,
-    Nothing,
-    Cluster,
     User,
+    UserId,
+    WaitStatus,
+    Wckey,
     WorkDir,
-}
-
-impl Column {
-    /// The column that takes this one's place, given whether `--noconvert` is set.
-    pub fn unconverted(self, is_set: bool) -> Self {
-        if is_set && self == Self::Memory {
-            Self::MemoryMib
-        } else {
-            self
-        }
-    }
 }
 
 impl Field for Column {
@@ -84,387 +114,456 @@ impl Field for Column {
             self,
             Self::Account
                 | Self::Comment
+                | Self::ExcludedNodes
                 | Self::Features
                 | Self::Gpus
+                | Self::Licenses
                 | Self::Name
                 | Self::Partition
+                | Self::Preferences
+                | Self::RequestedNodes
+                | Self::Stderr
+                | Self::Stdin
+                | Self::Stdout
+                | Self::SubmitHost
                 | Self::User
+                | Self::Wckey
                 | Self::WorkDir
         )
     }
 }
 
-/// The letters and the long names of `squeue`, with their headers.
-pub const QUEUE: [(char, &str, &str, Column); 30] = [
-    ('a', "account", "ACCOUNT", Column::Account),
-    ('A', "jobid", "JOBID", Column::Number),
-    ('b', "tres-per-node", "TRES_PER_NODE", Column::Gpus),
-    ('c', "mincpus", "MIN_CPUS", Column::CpusPerNode),
-    ('C', "numcpus", "CPUS", Column::Cpus),
-    ('D', "numnodes", "NODES", Column::NodeCount),
-    ('e', "endtime", "END_TIME", Column::End),
-    ('E', "dependency", "DEPENDENCY", Column::Dependency),
-    ('f', "feature", "FEATURES", Column::Features),
-    ('F', "arrayjobid", "ARRAY_JOB_ID", Column::ArrayJob),
-    ('i', "jobarrayid", "JOBID", Column::Id),
-    ('j', "name", "NAME", Column::Name),
-    ('k', "comment", "COMMENT", Column::Comment),
-    ('K', "arraytaskid", "ARRAY_TASK_ID", Column::ArrayTask),
-    ('l', "timelimit", "TIME_LIMIT", Column::TimeLimit),
-    ('L', "timeleft", "TIME_LEFT", Column::TimeLeft),
-    ('m', "minmemory", "MIN_MEMORY", Column::Memory),
-    ('M', "timeused", "TIME", Column::Elapsed),
-    ('N', "nodelist", "NODELIST", Column::Nodes),
-    ('P', "partition", "PARTITION", Column::Partition),
-    ('q', "qos", "QOS", Column::Nothing),
-    ('Q', "prioritylong", "PRIORITY", Column::Priority),
-    ('r', "reason", "REASON", Column::Reason),
-    ('R', "reasonlist", "NODELIST(REASON)", Column::NodesOrReason),
-    ('S', "starttime", "START_TIME", Column::Start),
-    ('t', "statecompact", "ST", Column::StateCode),
-    ('T', "state", "STATE", Column::State),
-    ('u', "username", "USER", Column::User),
-    ('V', "submittime", "SUBMIT_TIME", Column::Submit),
-    ('Z', "workdir", "WORK_DIR", Column::WorkDir),
-];
-
-/// The fields of `sacct`, with their widths.
-pub const ACCOUNTING: [(&str, usize, Column); 49] = [
-    ("Account", 10, Column::Account),
-    ("AllocCPUS", 10, Column::Cpus),
-    ("AllocNodes", 10, Column::NodeCount),
-    ("AllocTRES", 10, Column::TresAllocated),
-    ("AveCPU", 10, Column::Nothing),
-    ("AveRSS", 10, Column::Nothing),
-    ("Cluster", 10, Column::Cluster),
-    ("Comment", 14, Column::Comment),
-    ("Constraints", 19, Column::Features),
-    ("CPUTime", 10, Column::CpuTime),
-    ("CPUTimeRAW", 10, Column::CpuSeconds),
-    ("DerivedExitCode", 15, Column::ExitCode),
-    ("Elapsed", 10, Column::Elapsed),
-    ("ElapsedRaw", 10, Column::ElapsedSeconds),
-    ("Eligible", 19, Column::Eligible),
-    ("End", 19, Column::End),
-    ("ExitCode", 8, Column::ExitCode),
-    ("Group", 9, Column::Nothing),
-    ("JobID", 12, Column::Id),
-    // Snakemake looks for an array's elements under `42_7` in this column.
-    ("JobIDRaw", 12, Column::Id),
-    ("JobName", 10, Column::Name),
-    ("MaxDiskRead", 12, Column::Nothing),
-    ("MaxDiskWrite", 12, Column::Nothing),
-    ("MaxRSS", 10, Column::MemoryUsed),
-    ("MaxVMSize", 10, Column::Nothing),
-    ("NCPUS", 10, Column::Cpus),
-    ("NNodes", 8, Column::NodeCount),
-    ("NodeList", 15, Column::Nodes),
-    ("NTasks", 8, Column::Processes),
-    ("Partition", 10, Column::Partition),
-    ("Priority", 10, Column::Priority),
-    ("QOS", 10, Column::Nothing),
-    ("Reason", 22, Column::Reason),
-    ("ReqCPUS", 8, Column::Cpus),
-    ("ReqMem", 10, Column::Memory),
-    ("ReqNodes", 8, Column::NodeCount),
-    ("ReqTRES", 10, Column::TresRequested),
-    ("Reservation", 20, Column::Nothing),
-    ("Start", 19, Column::Start),
-    ("State", 10, Column::State),
-    ("Submit", 19, Column::Submit),
-    ("SystemCPU", 10, Column::Nothing),
-    ("Timelimit", 10, Column::TimeLimit),
-    ("TimelimitRaw", 10, Column::TimeLimitMinutes),
-    ("TotalCPU", 10, Column::CpuUsed),
-    ("User", 9, Column::User),
-    ("UserCPU", 10, Column::Nothing),
-    ("WCKey", 10, Column::Nothing),
-    ("WorkDir", 20, Column::WorkDir),
-];
-
-/// The formatting style: that of `squeue` or of `sacct`.
+/// The command whose conventions apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ColumnStyle {
-    /// `0:05`, `N/A`.
+    /// `squeue`: `0:05`, `N/A`, `(null)`.
     Queue,
-    /// `00:00:05`, `Unknown`.
+    /// `sacct`: `00:00:05`, `Unknown`, nothing.
     Accounting,
+    /// `scontrol`: `00:00:05`, `Unknown`, `(null)`.
+    Record,
 }
 
-/// The text of a line's cell in a column.
-pub fn value(line: &Line, column: Column, manner: ColumnStyle) -> String {
-    let job = &*line.job;
-    let spec = job.spec.as_ref();
-    let state = line.state();
-    let resources = spec.and_then(|spec| spec.resources).unwrap_or_default();
-    let constraints = spec
-        .map(|spec| spec.constraints.as_slice())
-        .unwrap_or_default();
-    let label = |name: &str| job.labels.get(name).cloned();
-    let span = |time| span(time, manner);
-    let width = u64::from(job.nodes.max(1));
-    let workers = line
-        .tasks()
-        .iter()
-        .map(|task| task.worker.as_str())
-        .filter(|worker| !worker.is_empty());
-    let nodes =
-        || Some(workers.clone().collect::<Vec<_>>().join(",")).filter(|list| !list.is_empty());
-    // A pending job shows why it waits; an ended job shows why it ended.
-    let reason = if state == state::PENDING {
-        line.reason
-    } else {
-        state.reason
-    };
-    let limit = spec
-        .and_then(|spec| spec.time_limit.as_ref())
-        .map(|limit| Duration::from_secs(limit.seconds.max(0) as u64));
-    let reserved_seconds = || {
-        elapsed(line)
-            .as_secs()
-            .saturating_mul(cpus(resources) * width)
-    };
-    let or_null = |text: String| {
-        if text.is_empty() && manner == ColumnStyle::Queue {
-            "(null)".to_owned()
-        } else {
-            text
+/// Everything that the text of a cell depends on, besides its line.
+#[derive(Debug, Clone)]
+pub struct Presenter {
+    style: ColumnStyle,
+    clock: Clock,
+    /// The users of this machine.
+    pub users: Users,
+    /// One of [`sizes::UNITS`]; `None`: the one that suits each size.
+    pub unit: Option<char>,
+    /// The jobs that nothing waits for any more.
+    pub ended_dependencies: BTreeSet<u64>,
+}
+
+impl Presenter {
+    /// Reads the caller's settings.
+    pub fn new(style: ColumnStyle) -> Self {
+        let program = match style {
+            ColumnStyle::Queue => "squeue",
+            ColumnStyle::Accounting => "sacct",
+            ColumnStyle::Record => "scontrol",
+        };
+
+        Self {
+            style,
+            clock: Clock::of_caller(program),
+            users: Users::read(),
+            unit: None,
+            ended_dependencies: BTreeSet::new(),
         }
-    };
-    match column {
-        Column::Account => or_null(label("account").unwrap_or_default()),
-        Column::ArrayJob => job.id.to_string(),
-        Column::ArrayTask => match &line.part {
-            Part::Whole(_) | Part::Nodes(_) => "N/A".to_owned(),
-            Part::Element(task) => task.index.to_string(),
-            Part::Waiting(indexes) => indexes.clone(),
-        },
-        Column::Cluster => "millgrid".to_owned(),
-        Column::Comment => or_null(label("comment").unwrap_or_default()),
-        Column::Cpus => (cpus(resources) * width).to_string(),
-        Column::CpusPerNode => cpus(resources).to_string(),
-        Column::CpuSeconds => reserved_seconds().to_string(),
-        Column::CpuTime => span(Duration::from_secs(reserved_seconds())),
-        Column::CpuUsed => span(Duration::from_secs(
-            line.tasks()
-                .iter()
-                .map(|task| task.cpu_seconds)
-                .sum::<f64>() as u64,
-        )),
-        Column::Dependency => {
-            let after = spec.map(|spec| spec.after.as_slice()).unwrap_or_default();
-            or_null(
-                after
-                    .iter()
-                    .map(|after| after.job_id.to_string())
-                    .collect::<Vec<_>>()
-                    .join(","),
-            )
+    }
+
+    /// The text of a line's cell in a column.
+    pub fn value(&self, line: &Line, column: Column) -> String {
+        let job = &*line.job;
+        let label = |name: &str| self.or_null(job.labels.get(name).cloned().unwrap_or_default());
+        let variable =
+            |name: &str, default: &str| line.variable(name).unwrap_or_else(|| default.to_owned());
+        let reserved = || line.pending_since(line.eligible_time());
+        let times_cpus = |time: Duration| time.as_secs().saturating_mul(total_cpus(line));
+
+        match column {
+            Column::Account => label("account"),
+            Column::ArrayJob => job.id.to_string(),
+            Column::ArrayTask => array_task(line),
+            Column::BatchHost => line.workers().first().map_or("n/a", |name| name).to_owned(),
+            Column::Comment => label("comment"),
+            Column::Cpus => total_cpus(line).to_string(),
+            Column::CpusPerProcess => variable("SLURM_CPUS_PER_TASK", "1"),
+            Column::CpuSeconds => times_cpus(line.elapsed()).to_string(),
+            Column::CpuTime => self.span(Duration::from_secs(times_cpus(line.elapsed()))),
+            Column::CpuUsed => self.span(cpu_used(line)),
+            Column::Dependency => self.or_null(self.dependencies(line)),
+            Column::Elapsed => self.span(line.elapsed()),
+            Column::ElapsedSeconds => line.elapsed().as_secs().to_string(),
+            Column::Eligible => self.time(line.eligible_time()),
+            Column::End => self.end(line),
+            Column::ExcludedNodes => named_workers(line, true),
+            Column::ExitCode => exit_code(line),
+            Column::Features => self.or_null(features(line, false)),
+            Column::Fixed(text) => text.to_owned(),
+            Column::Flags => flags(line).to_owned(),
+            Column::Gpus => gpus(line),
+            Column::Group => self.users.group_name(&line.user),
+            Column::GroupId => self.users.ids(&line.user).group.to_string(),
+            Column::Id => line.id(),
+            Column::Licenses => self.or_null(licenses(line)),
+            Column::Memory => sizes::memory(line.resources().memory_mib, self.unit),
+            Column::MemoryUsed => self.memory_used(line),
+            Column::MinCpus => min_cpus(line),
+            Column::MinMemory => sizes::memory(min_memory_mib(line), self.unit),
+            Column::Name => job.name.clone(),
+            Column::Nice => job.priority.saturating_neg().to_string(),
+            Column::Nodes => self.nodes(line),
+            Column::NodeCount => line.node_count().to_string(),
+            Column::NodesOrReason => self.nodes_or_reason(line),
+            Column::Number => line.number(),
+            Column::Partition => job.queue.clone(),
+            Column::PendingSeconds => line.pending_since(line.submit_time()).as_secs().to_string(),
+            Column::Preferences => self.or_null(features(line, true)),
+            Column::Priority => job.priority.to_string(),
+            Column::PriorityFraction => format!("{:.14}", priority_fraction(job.priority)),
+            Column::Processes => variable("SLURM_NTASKS", &processes(line).to_string()),
+            Column::ProcessesPerNode => variable("SLURM_NTASKS_PER_NODE", "0"),
+            Column::Reason => self.reason(line).to_owned(),
+            Column::RequestedNodes => named_workers(line, false),
+            Column::Requeue => u8::from(may_requeue(line)).to_string(),
+            Column::Reserved => self.span(reserved()),
+            Column::ReservedCpuSeconds => times_cpus(reserved()).to_string(),
+            Column::ReservedCpuTime => self.span(Duration::from_secs(times_cpus(reserved()))),
+            Column::Restarts => line
+                .task()
+                .map_or(0, |task| task.attempt.saturating_sub(1))
+                .to_string(),
+            Column::Scratch => sizes::memory(line.resources().scratch_gib << 10, self.unit),
+            Column::Start => self.time(self.start(line)),
+            Column::State => line.state().word.to_owned(),
+            Column::StateCode => line.state().code.to_owned(),
+            Column::Stderr => line
+                .variable(wrapper::STDERR)
+                .unwrap_or_else(|| self.output_file(line)),
+            Column::Stdin => variable(wrapper::STDIN, "/dev/null"),
+            Column::Stdout => self.output_file(line),
+            Column::StepCpus => sizes::cpus(line.resources()).to_string(),
+            Column::StepId => format!("{}.batch", line.id()),
+            Column::StepTres => self.tres(step_tres(line)),
+            Column::Submit => self.time(line.submit_time()),
+            Column::SubmitHost => variable("SLURM_SUBMIT_HOST", "(null)"),
+            Column::TimeLeft => self.limit(time_left(line)),
+            Column::TimeLimit => self.limit(line.time_limit()),
+            Column::TimeLimitMinutes => limit_minutes(line),
+            Column::TresAllocated if line.workers().is_empty() => String::new(),
+            Column::TresAllocated | Column::TresRequested => {
+                self.tres(Tres::of_job(line.resources(), line.node_count()))
+            }
+            Column::User => line.user.clone(),
+            Column::UserId => self.users.ids(&line.user).user.to_string(),
+            Column::WaitStatus => wait_status(line).to_string(),
+            Column::Wckey => label("wckey"),
+            Column::WorkDir => work_dir(line),
         }
-        Column::Elapsed => span(elapsed(line)),
-        Column::ElapsedSeconds => elapsed(line).as_secs().to_string(),
-        Column::Eligible => time(moment(job.create_time).max(moment(job.not_before)), manner),
-        Column::End => time(times(line).1, manner),
-        Column::ExitCode => exit_code(line),
-        Column::Features => {
-            let is_feature = |one: &&Constraint| {
-                !one.preferred && ![GPU_MODEL_LABEL, WORKER_LABEL].contains(&&*one.label)
-            };
-            or_null(
-                constraints
-                    .iter()
-                    .filter(is_feature)
-                    .map(Constraint::text)
-                    .collect::<Vec<_>>()
-                    .join("&"),
-            )
+    }
+
+    /// The key by which a column sorts: numbers, sizes and times by their value, and all else as text.
+    pub fn sort_key(&self, line: &Line, column: Column) -> (i128, u64, String) {
+        let seconds = |span: Option<Duration>| span.map_or(i128::MAX, |span| span.as_secs().into());
+        let instant = |time: Moment| time.map_or(i128::MAX, |time| time.as_second().into());
+        let by_number = |number: i128| (number, 0, String::new());
+
+        match column {
+            Column::Id | Column::Number | Column::StepId => {
+                let index = line.task().map_or(u64::MAX, |task| task.index);
+                (line.job.id.into(), index, String::new())
+            }
+            // In Slurm a held job has the lowest priority.
+            Column::Priority | Column::PriorityFraction if line.job.held => by_number(i128::MIN),
+            Column::Priority | Column::PriorityFraction => by_number(line.job.priority.into()),
+            Column::MinMemory => by_number(min_memory_mib(line).into()),
+            Column::Scratch => by_number(line.resources().scratch_gib.into()),
+            Column::Elapsed => by_number(seconds(Some(line.elapsed()))),
+            Column::TimeLeft => by_number(seconds(time_left(line))),
+            Column::TimeLimit => by_number(seconds(line.time_limit())),
+            Column::Submit => by_number(instant(line.submit_time())),
+            Column::Start => by_number(instant(self.start(line))),
+            Column::End => by_number(instant(self.expected_end(line))),
+            _ if column.is_free_text() => (0, 0, self.value(line, column)),
+            _ => {
+                let text = self.value(line, column);
+                (text.parse().unwrap_or_default(), 0, text)
+            }
         }
-        Column::Gpus if resources.gpus == 0 => "N/A".to_owned(),
-        Column::Gpus => {
-            let model = constraints
-                .iter()
-                .find(|one| one.label == GPU_MODEL_LABEL)
-                .and_then(|one| one.values.first());
-            format!(
-                "gres:gpu:{}{}",
-                model.map(|model| format!("{model}:")).unwrap_or_default(),
-                resources.gpus
-            )
+    }
+
+    /// A point in time, or the word for an unknown one.
+    pub fn time(&self, time: Moment) -> String {
+        match time {
+            Some(time) => self.clock.write(time),
+            None if self.style == ColumnStyle::Queue => "N/A".to_owned(),
+            None => "Unknown".to_owned(),
         }
-        Column::Id => line.id(),
-        Column::Memory => memory(resources.memory_mib),
-        Column::MemoryMib if resources.memory_mib == 0 => "0".to_owned(),
-        Column::MemoryMib => format!("{}M", resources.memory_mib),
-        Column::MemoryUsed => {
-            let most = line.tasks().iter().map(|task| task.max_memory_mib).max();
-            most.map(|mib| format!("{}K", mib << 10))
-                .unwrap_or_default()
+    }
+
+    /// `[D-][HH:]M:SS`, or `[D-]HH:MM:SS`.
+    fn span(&self, span: Duration) -> String {
+        let days = span.as_secs() / 86_400;
+        let hours = span.as_secs() / 3600 % 24;
+        let minutes = span.as_secs() / 60 % 60;
+        let seconds = span.as_secs() % 60;
+        let is_short = self.style == ColumnStyle::Queue;
+
+        match (days, hours) {
+            (0, 0) if is_short => format!("{minutes}:{seconds:02}"),
+            (0, _) if is_short => format!("{hours}:{minutes:02}:{seconds:02}"),
+            (0, _) => format!("{hours:02}:{minutes:02}:{seconds:02}"),
+            _ => format!("{days}-{hours:02}:{minutes:02}:{seconds:02}"),
         }
-        Column::Name => job.name.clone(),
-        Column::Nodes => nodes().unwrap_or_else(|| match manner {
-            ColumnStyle::Queue => String::new(),
-            ColumnStyle::Accounting => "None assigned".to_owned(),
-        }),
-        Column::NodeCount => width.to_string(),
-        Column::Processes => {
-            (width * u64::from(spec.map_or(1, |spec| spec.procs.max(1)))).to_string()
+    }
+
+    fn limit(&self, limit: Option<Duration>) -> String {
+        limit.map_or("UNLIMITED".to_owned(), |limit| self.span(limit))
+    }
+
+    fn or_null(&self, text: String) -> String {
+        if text.is_empty() && self.style != ColumnStyle::Accounting {
+            return "(null)".to_owned();
         }
-        Column::NodesOrReason if state == state::RUNNING => nodes().unwrap_or_default(),
-        Column::NodesOrReason => format!("({reason})"),
-        Column::Nothing => String::new(),
-        Column::Number => line.number(),
-        Column::Partition => job.queue.clone(),
-        Column::Priority => job.priority.to_string(),
-        Column::Reason => reason.to_owned(),
-        // `squeue` shows the expected start of a pending job.
-        Column::Start if manner == ColumnStyle::Queue && job.not_before.is_some() => {
-            time(moment(job.not_before), manner)
+        text
+    }
+
+    /// The accounts have the start that has happened. The other commands also show an expected one, and the end of a
+    /// job that never started.
+    fn start(&self, line: &Line) -> Moment {
+        if self.style == ColumnStyle::Accounting {
+            return line.start_time();
         }
-        Column::Start => time(times(line).0, manner),
-        Column::State => state.word.to_owned(),
-        Column::StateCode => state.code.to_owned(),
-        Column::Submit => time(moment(job.create_time), manner),
-        Column::TimeLeft => limit.map_or("UNLIMITED".to_owned(), |limit| {
-            span(limit.saturating_sub(elapsed(line)))
-        }),
-        Column::TimeLimit => limit.map_or("UNLIMITED".to_owned(), span),
-        Column::TimeLimitMinutes => limit.map_or("UNLIMITED".to_owned(), |limit| {
-            limit.as_secs().div_ceil(60).to_string()
-        }),
-        Column::TresAllocated if nodes().is_none() => String::new(),
-        Column::TresAllocated | Column::TresRequested => {
-            format!(
-                "billing={},{}",
-                cpus(resources) * width,
-                tres(resources, width)
-            )
+
+        let begin = line
+            .eligible_time()
+            .filter(|_| line.job.not_before.is_some());
+        line.start_time().or(line.end_time()).or(begin)
+    }
+
+    fn expected_end(&self, line: &Line) -> Moment {
+        if line.has_ended() || self.style == ColumnStyle::Accounting {
+            return line.end_time();
         }
-        Column::User => line.user.clone(),
-        Column::WorkDir => {
-            let recorded = line
-                .variable(wrapper::WORK_DIR)
-                .or_else(|| line.variable("SLURM_SUBMIT_DIR"));
-            recorded
-                .or_else(|| spec.map(|spec| spec.chdir.clone()))
-                .unwrap_or_default()
+        self.start(line)?.checked_add(line.time_limit()?).ok()
+    }
+
+    fn end(&self, line: &Line) -> String {
+        let end = self.expected_end(line);
+        let is_endless = end.is_none() && self.start(line).is_some();
+
+        if is_endless && self.style == ColumnStyle::Queue {
+            return "NONE".to_owned();
+        }
+        self.time(end)
+    }
+
+    fn reason(&self, line: &Line) -> &'static str {
+        // Slurm's accounts keep only the reasons for which jobs wait.
+        if self.style == ColumnStyle::Accounting && line.has_ended() {
+            return "None";
+        }
+        line.state_reason()
+    }
+
+    fn nodes(&self, line: &Line) -> String {
+        let workers = line.workers();
+        if workers.is_empty() && self.style == ColumnStyle::Accounting {
+            return "None assigned".to_owned();
+        }
+        hosts::join(&workers)
+    }
+
+    fn nodes_or_reason(&self, line: &Line) -> String {
+        let shows_reason = line.state() == state::PENDING || line.state_reason() != "None";
+        if shows_reason {
+            return format!("({})", line.state_reason());
+        }
+        self.nodes(line)
+    }
+
+    fn dependencies(&self, line: &Line) -> String {
+        let is_open =
+            |dependency: &&Dependency| !self.ended_dependencies.contains(&dependency.job_id);
+        let open = line.dependencies().iter().filter(is_open);
+        open.map(dependency_text).collect::<Vec<_>>().join(",")
+    }
+
+    fn memory_used(&self, line: &Line) -> String {
+        let most = line.tasks().iter().map(|task| task.max_memory_mib).max();
+        let unit = self.unit.or(Some('K'));
+        most.map(|mib| sizes::memory(mib, unit)).unwrap_or_default()
+    }
+
+    fn tres(&self, tres: Tres) -> String {
+        let mut parts = tres.parts(self.unit);
+        if self.style == ColumnStyle::Accounting {
+            parts.sort();
+        }
+        parts.join(",")
+    }
+
+    /// The pattern of the output file. `squeue` fills in only the default one.
+    fn output_file(&self, line: &Line) -> String {
+        let pattern = line.variable(wrapper::STDOUT).unwrap_or_default();
+        let default = ["/slurm-%j.out", "/slurm-%A_%a.out"]
+            .into_iter()
+            .find_map(|name| pattern.strip_suffix(name));
+
+        match default {
+            Some(directory) if self.style == ColumnStyle::Queue => {
+                format!("{directory}/slurm-{}.out", line.number())
+            }
+            _ => self.or_null(pattern),
         }
     }
 }
 
-/// The key by which a column sorts: numbers, sizes and durations by their value, and all else as text.
-pub fn sort_key(line: &Line, column: Column) -> (i64, u64, String) {
-    let text = value(line, column.unconverted(true), ColumnStyle::Accounting);
-    match column {
-        Column::Id | Column::Number => (
-            line.job.id as i64,
-            line.task().map_or(u64::MAX, |task| task.index),
-            text,
-        ),
-        Column::Memory | Column::Elapsed | Column::TimeLeft | Column::TimeLimit => {
-            ((text == "UNLIMITED").into(), text.len() as u64, text)
-        }
-        _ if column.is_free_text() => (0, 0, text),
-        _ => (text.parse().unwrap_or_default(), 0, text),
+fn total_cpus(line: &Line) -> u64 {
+    sizes::cpus(line.resources()) * line.node_count()
+}
+
+/// The CPUs that a node must have. To Slurm, processes without a number per node could each go to another node.
+fn min_cpus(line: &Line) -> String {
+    let may_spread =
+        line.variable("SLURM_NTASKS").is_some() && line.variable("SLURM_NTASKS_PER_NODE").is_none();
+    if may_spread {
+        return line
+            .variable("SLURM_CPUS_PER_TASK")
+            .unwrap_or_else(|| "1".to_owned());
+    }
+    sizes::cpus(line.resources()).to_string()
+}
+
+/// The value of `--mem-per-cpu`, if the job was submitted with it.
+pub fn memory_per_cpu_mib(line: &Line) -> Option<u64> {
+    line.variable("SLURM_MEM_PER_CPU")?.parse().ok()
+}
+
+fn min_memory_mib(line: &Line) -> u64 {
+    memory_per_cpu_mib(line).unwrap_or(line.resources().memory_mib)
+}
+
+fn processes(line: &Line) -> u64 {
+    let per_node = line.job.spec.as_ref().map_or(1, |spec| spec.procs.max(1));
+    line.node_count() * u64::from(per_node)
+}
+
+/// The script runs on the first node alone.
+fn step_tres(line: &Line) -> Tres {
+    Tres {
+        billing: 0,
+        ..Tres::of_job(line.resources(), 1)
     }
 }
 
-/// The line with which `--long` begins.
-pub fn date_line() -> String {
-    jiff::ZonedDateTime::now()
-        .strftime("%a %b %d %H:%M:%S %Y")
-        .to_string()
+fn cpu_used(line: &Line) -> Duration {
+    let seconds: f64 = line.tasks().iter().map(|task| task.cpu_seconds).sum();
+    Duration::from_secs(seconds as u64)
 }
 
-/// A size in MiB, as Slurm writes it.
-pub fn memory(mib: u64) -> String {
-    match mib {
-        0 => "0".to_owned(),
-        _ if mib.is_multiple_of(1024) => format!("{}G", mib >> 10),
-        _ => format!("{mib}M"),
+fn time_left(line: &Line) -> Option<Duration> {
+    Some(line.time_limit()?.saturating_sub(line.elapsed()))
+}
+
+fn limit_minutes(line: &Line) -> String {
+    let minutes = line.time_limit().map(|limit| limit.as_secs().div_ceil(60));
+    minutes.map_or("UNLIMITED".to_owned(), |minutes| minutes.to_string())
+}
+
+fn array_task(line: &Line) -> String {
+    match &line.part {
+        Part::Whole(_) | Part::Nodes(_) => "N/A".to_owned(),
+        Part::Element(task) => task.index.to_string(),
+        Part::Waiting(indexes) => indexes.clone(),
     }
 }
 
-/// The resources of several nodes as Slurm's trackable resources (TRES): `cpu=2,gres/gpu=1,mem=4G,node=1`.
-pub fn tres(each: Resources, nodes: u64) -> String {
-    let gpus = if each.gpus > 0 {
-        format!("gres/gpu={},", u64::from(each.gpus) * nodes)
-    } else {
-        String::new()
+fn dependency_text(dependency: &Dependency) -> String {
+    let kind = match dependency.condition() {
+        DependencyCondition::Success => "afterok",
+        DependencyCondition::Any | DependencyCondition::ExitCode => "afterany",
+        DependencyCondition::Element => "aftercorr",
+        _ => "afternotok",
     };
-    let memory = if each.memory_mib > 0 {
-        format!("mem={},", memory(each.memory_mib * nodes))
-    } else {
-        String::new()
-    };
-    format!("cpu={},{gpus}{memory}node={nodes}", cpus(each) * nodes)
-}
-
-/// Whole cpus, as Slurm counts them.
-pub fn cpus(resources: Resources) -> u64 {
-    let milli = if resources.cpu_milli == 0 {
-        DEFAULT_CPU_MILLI
-    } else {
-        resources.cpu_milli
-    };
-    milli.div_ceil(1000)
-}
-
-fn times(line: &Line) -> (Moment, Moment) {
-    match (&line.part, line.task()) {
-        (Part::Waiting(_), _) => (None, None),
-        (_, Some(task)) => (moment(task.start_time), moment(task.end_time)),
-        _ => (moment(line.job.start_time), moment(line.job.end_time)),
-    }
-}
-
-fn elapsed(line: &Line) -> Duration {
-    let (start, end) = times(line);
-    start
-        .map(|start| between(start, end.unwrap_or_else(Timestamp::now)))
-        .unwrap_or_default()
+    format!("{kind}:{}(unfulfilled)", dependency.job_id)
 }
 
 /// `CODE:SIGNAL`.
 fn exit_code(line: &Line) -> String {
-    let (code, signal, cause) = match line.task() {
-        Some(task) => (task.exit_code, task.signal, task.cause()),
-        None => (line.job.exit_code, line.job.signal, line.job.cause()),
-    };
-    // A task that could not be launched has no exit code, and is shown with 1.
-    let launched = !matches!(
-        cause,
-        Cause::StageIn | Cause::CommandNotFound | Cause::CommandNotExecutable | Cause::Infeasible
-    );
-    format!("{}:{signal}", code.unwrap_or(i32::from(!launched)))
+    let (code, signal) = line.exit();
+    format!("{code}:{signal}")
 }
 
-/// Local time without an offset.
-pub fn time(moment: Moment, manner: ColumnStyle) -> String {
-    let unknown = if manner == ColumnStyle::Queue {
-        "N/A"
-    } else {
-        "Unknown"
-    };
-    let text = moment.map(|moment| {
-        moment
-            .to_zoned_datetime(TimeZone::system())
-            .strftime("%Y-%m-%dT%H:%M:%S")
-            .to_string()
-    });
-    text.unwrap_or_else(|| unknown.to_owned())
+/// The status that `wait(2)` gives.
+fn wait_status(line: &Line) -> i32 {
+    let (code, signal) = line.exit();
+    (code << 8) | signal
 }
 
-/// `[D-][HH:]M:SS`, or `[D-]HH:MM:SS`.
-pub fn span(span: Duration, manner: ColumnStyle) -> String {
-    let seconds = span.as_secs();
-    let days = seconds / 86_400;
-    let hours = seconds / 3600 % 24;
-    let minutes = seconds / 60 % 60;
-    let seconds = seconds % 60;
-    match (days, hours) {
-        (0, 0) if manner == ColumnStyle::Queue => format!("{minutes}:{seconds:02}"),
-        (0, _) if manner == ColumnStyle::Queue => format!("{hours}:{minutes:02}:{seconds:02}"),
-        (0, _) => format!("{hours:02}:{minutes:02}:{seconds:02}"),
-        _ => format!("{days}-{hours:02}:{minutes:02}:{seconds:02}"),
+fn flags(line: &Line) -> &'static str {
+    // The spelling is Slurm's.
+    line.start_time().map_or("", |_| "SchedMain,StartRecieved")
+}
+
+fn may_requeue(line: &Line) -> bool {
+    !line.job.spec.as_ref().is_some_and(|spec| spec.at_most_once)
+}
+
+/// A priority's place in the range of priorities, from 0 to 1.
+fn priority_fraction(priority: i32) -> f64 {
+    f64::from(priority - PRIORITY.start()) / f64::from(PRIORITY.end() - PRIORITY.start())
+}
+
+/// The constraints of `--constraint`, or of `--prefer`.
+fn features(line: &Line, preferred: bool) -> String {
+    let is_feature = |one: &&Constraint| {
+        one.preferred == preferred && ![GPU_MODEL_LABEL, WORKER_LABEL].contains(&&*one.label)
+    };
+    let features = line.constraints().iter().filter(is_feature);
+    features.map(Constraint::text).collect::<Vec<_>>().join("&")
+}
+
+/// The workers of `--nodelist`, or of `--exclude`.
+fn named_workers(line: &Line, excluded: bool) -> String {
+    let names_workers = |one: &&Constraint| one.label == WORKER_LABEL && one.negated == excluded;
+    let constraint = line.constraints().iter().find(names_workers);
+    constraint
+        .map(|one| hosts::join(&one.values))
+        .unwrap_or_default()
+}
+
+fn gpus(line: &Line) -> String {
+    let model = line
+        .constraints()
+        .iter()
+        .find(|one| one.label == GPU_MODEL_LABEL);
+
+    match (
+        line.resources().gpus,
+        model.and_then(|one| one.values.first()),
+    ) {
+        (0, _) => "N/A".to_owned(),
+        (count, Some(model)) => format!("gres:gpu:{model}:{count}"),
+        (count, None) => format!("gres:gpu:{count}"),
     }
+}
+
+fn licenses(line: &Line) -> String {
+    let licenses = line.job.spec.iter().flat_map(|spec| &spec.licenses);
+    let texts: Vec<String> = licenses
+        .map(|(name, count)| format!("{name}:{count}"))
+        .collect();
+    texts.join(",")
+}
+
+fn work_dir(line: &Line) -> String {
+    line.variable(wrapper::WORK_DIR)
+        .or_else(|| line.variable("SLURM_SUBMIT_DIR"))
+        .or_else(|| Some(line.job.spec.as_ref()?.chdir.clone()))
+        .unwrap_or_default()
 }

@@ -1,6 +1,7 @@
-//! `scontrol`: one job, its nodes, holds.
+//! `scontrol`: shows and changes jobs, nodes and partitions.
 
 mod show;
+mod update;
 
 use std::{borrow::Cow, process::Stdio};
 
@@ -8,7 +9,6 @@ use cli_base::{
     connection::context::Context,
     failure::Failure,
     grammar::{
-        duration::proto_duration,
         selector::{JobRef, Selector},
         slurm,
     },
@@ -17,7 +17,7 @@ use cli_base::{
 };
 use proto::v1::{
     HoldJobRequest, IndexRange, ListTasksRequest, ReleaseJobRequest, RequeueJobRequest,
-    RetryJobRequest, SetJobRequest, TaskState,
+    RetryJobRequest, TaskState,
 };
 use submission::sbatch::getopt::Syntax;
 use tonic::Code;
@@ -34,14 +34,16 @@ pub(super) const SYNTAX: Syntax = Syntax {
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let one_line = given.flag("oneliner");
-    given.finish("scontrol", "all details hide local quiet verbose");
+    listing::refuse(&given, "json yaml")?;
+
     let mut words = given.words.into_iter();
     let verb = words.next().unwrap_or_default().to_ascii_lowercase();
     let rest: Vec<String> = words.collect();
+
     match verb.as_str() {
         "show" => show::run(&rest, one_line, context).await,
         "hold" | "uhold" | "release" | "requeue" => change(&verb, &rest, context).await,
-        "update" => update(&rest, context).await,
+        "update" => update::run(&rest, context).await,
         "ping" => {
             let leader = context.grid()?.cluster().leader().await?;
             output::line(&format!(
@@ -194,43 +196,4 @@ fn ask_for_requeue() -> Result<(), Failure> {
             .ok_or_else(|| Failure::local("can't reach the job's first node"));
     }
     std::fs::write(&path, "").map_err(|error| Failure::file("write", path.as_ref(), &error))
-}
-
-/// `update JobId=42 TimeLimit=2:00:00 Priority=10`.
-async fn update(words: &[String], context: &Context) -> Result<u8, Failure> {
-    let mut request = SetJobRequest::default();
-    for word in words {
-        let (name, value) = word.split_once('=').unwrap_or((word, ""));
-        let invalid = || Failure::usage("", format!("Invalid value: {word}"));
-        match name.to_ascii_lowercase().as_str() {
-            "jobid" | "job" => {
-                match slurm::selector(value).map_err(|problem| Failure::usage("", problem))? {
-                    Selector {
-                        job: JobRef::Id(id),
-                        tasks,
-                    } if tasks.is_empty() => request.job_id = id,
-                    _ => return Err(invalid()),
-                }
-            }
-            "timelimit" => {
-                let limit =
-                    slurm::time_limit(value).map_err(|problem| Failure::usage("", problem))?;
-                request.time_limit = Some(proto_duration(limit.unwrap_or_default()));
-            }
-            "priority" => request.priority = Some(value.parse().map_err(|_| invalid())?),
-            "arraytaskthrottle" => {
-                request.max_running = Some(value.parse().map_err(|_| invalid())?)
-            }
-            _ => {
-                return Err(Failure::usage("", format!("{name} can't be changed here"))
-                    .hint("supported fields: JobId, TimeLimit, Priority, ArrayTaskThrottle"));
-            }
-        }
-    }
-    if request.job_id == 0 {
-        return Err(Failure::usage("", "no job is named")
-            .hint("e.g. scontrol update JobId=42 TimeLimit=2:00:00"));
-    }
-    context.grid()?.jobs().set(request).await?;
-    Ok(0)
 }

@@ -1,7 +1,9 @@
 //! Jobs as Slurm lists them: a line for each, and for an array one for each element that has started and one for the rest.
 
+mod line;
+
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     pin::pin,
     sync::Arc,
     time::Duration,
@@ -27,7 +29,8 @@ use proto::v1::{
 use submission::sbatch::{self, OptionError, getopt::ParsedArgs};
 use tonic::Code;
 
-use super::state::{self, State, States};
+pub use self::line::{Line, Part};
+use super::state::{self, States};
 
 /// Jobs that are fetched concurrently.
 const PARALLEL_CALLS: usize = 16;
@@ -37,6 +40,8 @@ const MAX_LINES: usize = 1_000_000;
 const PENDING_PAGES: usize = 20;
 /// The most waiting jobs whose reason is fetched; the others show `Priority`.
 const EXPLAINED_JOBS: usize = 20;
+/// The most jobs that are fetched to see whether a dependency is fulfilled; the others count as unfulfilled.
+const CHECKED_DEPENDENCIES: usize = 1000;
 /// Ended jobs are searched among those submitted up to this long before the requested time.
 const MAX_LOOKBACK: Duration = Duration::from_secs(2 * 86_400);
 /// The label of an array with one element, which nothing else tells from a plain job.
@@ -78,98 +83,33 @@ pub struct Filter {
     pub reasons: bool,
 }
 
-/// One line.
-#[derive(Debug, Clone)]
-pub struct Line {
-    /// The job, with its spec.
-    pub job: Arc<Job>,
-    /// The part of the job that the line shows.
-    pub part: Part,
-    /// The submitter's name.
-    pub user: String,
-    /// The reason why the job waits.
-    pub reason: &'static str,
-}
-
-/// The part of a job that a line shows.
-#[derive(Debug, Clone)]
-pub enum Part {
-    /// A plain job, with its task, if it is known.
-    Whole(Option<Box<Task>>),
-    /// A multi-node job, with the task of each node.
-    Nodes(Vec<Task>),
-    /// An element of an array.
-    Element(Box<Task>),
-    /// Elements of an array that wait: `0-3,7%2`.
-    Waiting(String),
-}
-
-impl Part {
-    fn element(task: Task) -> Self {
-        Self::Element(Box::new(task))
-    }
-}
-
-impl Line {
-    /// `42`, `42_7`, `42_[0-3%2]`.
-    pub fn id(&self) -> String {
-        match &self.part {
-            Part::Whole(_) | Part::Nodes(_) => self.job.id.to_string(),
-            Part::Element(task) => format!("{}_{}", self.job.id, task.index),
-            Part::Waiting(indexes) => format!("{}_[{indexes}]", self.job.id),
-        }
-    }
-
-    /// The id as a plain number, which is the `SLURM_JOB_ID` of an element.
-    pub fn number(&self) -> String {
-        match &self.part {
-            Part::Element(task) => proto::task_id::text(self.job.id, task.index),
-            Part::Whole(_) | Part::Nodes(_) | Part::Waiting(_) => self.job.id.to_string(),
-        }
-    }
-
-    /// The line's tasks that were read.
-    pub fn tasks(&self) -> &[Task] {
-        match &self.part {
-            Part::Nodes(tasks) => tasks,
-            _ => self.task().map(std::slice::from_ref).unwrap_or_default(),
-        }
-    }
-
-    /// The line's task, if it shows exactly one; of a multi-node job, the node that failed or else the first.
-    pub fn task(&self) -> Option<&Task> {
-        match &self.part {
-            Part::Whole(task) => task.as_deref(),
-            Part::Nodes(tasks) => tasks.get(self.job.failed_node.unwrap_or_default() as usize),
-            Part::Element(task) => Some(task),
-            Part::Waiting(_) => None,
-        }
-    }
-
-    /// A variable that the job was submitted with.
-    pub fn variable(&self, name: &str) -> Option<String> {
-        let text = self.job.spec.as_ref()?.env.get(name)?;
-        Some(
-            proto::template::expand(text, |_| None)
-                .map_or_else(|_| text.clone(), |text| text.to_string()),
-        )
-    }
-
-    /// The line's Slurm state.
-    pub fn state(&self) -> State {
-        match &self.part {
-            Part::Whole(_) | Part::Nodes(_) => state::of_job(self.job.state(), self.job.cause()),
-            Part::Element(task) => state::of_task(task.state(), task.cause()),
-            Part::Waiting(_) => state::PENDING,
-        }
-    }
-}
-
 /// Reads ids of jobs: `42`, `42_7`.
 pub fn selectors(ids: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Vec<Selector>, Failure> {
     ids.into_iter()
         .map(|id| slurm::selector(id.as_ref()).map_err(|problem| Failure::usage("", problem)))
         .collect()
+}
+
+/// Whether all ids are like `42.0`. The steps of `srun` have no records here, and such an id asks for no other step.
+pub fn names_only_numbered_steps(ids: &[String]) -> bool {
+    let is_numbered = |id: &String| id.split_once('.').is_some_and(|(_, step)| step != "batch");
+    !ids.is_empty() && ids.iter().all(is_numbered)
+}
+
+/// Refuses these options, with blanks between them, whose output Millgrid can't produce.
+pub fn refuse(given: &ParsedArgs, options: &str) -> Result<(), Failure> {
+    match options.split(' ').find(|option| given.get(option).is_some()) {
+        Some(option) => Err(Failure::usage("", format!("--{option} is not supported"))
+            .hint("use `millgrid ls -o json`, `millgrid worker ls -o json` or `millgrid job export JOB`")),
+        None => Ok(()),
+    }
+}
+
+/// Takes `--iterate`, the pause between two listings.
+pub fn pause(given: &mut ParsedArgs) -> Result<Option<Duration>, Failure> {
+    let seconds =
+        sbatch::read(given, "iterate", slurm::count).map_err(OptionError::into_failure)?;
+    Ok(seconds.map(Duration::from_secs))
 }
 
 /// Takes an option that lists nodes.
@@ -331,6 +271,29 @@ pub async fn named_jobs(
     Ok(found.into_iter().flatten().collect())
 }
 
+/// The jobs that these lines depend on, and that have ended or are gone.
+pub async fn ended_dependencies(
+    grid: &client::Grid,
+    lines: &[Line],
+) -> Result<BTreeSet<u64>, Failure> {
+    let awaited = lines.iter().flat_map(Line::dependencies);
+    let ids: BTreeSet<u64> = awaited.map(|dependency| dependency.job_id).collect();
+    let mut ended: BTreeSet<u64> = ids.into_iter().take(CHECKED_DEPENDENCIES).collect();
+
+    let whole_job = |id: &u64| Selector {
+        job: JobRef::Id(*id),
+        tasks: Vec::new(),
+    };
+    let selectors: Vec<Selector> = ended.iter().map(whole_job).collect();
+
+    for (job, _) in named_jobs(grid, &selectors).await? {
+        if ACTIVE_STATES.contains(&job.state()) {
+            ended.remove(&job.id);
+        }
+    }
+    Ok(ended)
+}
+
 /// The selected tasks of each job; empty: all of them.
 fn ranges_by_job(selectors: &[Selector]) -> BTreeMap<u64, Vec<IndexRange>> {
     let mut ranges = BTreeMap::new();
@@ -361,21 +324,40 @@ async fn read_job(
         Some(_) => job,
         None => context::job(grid, job.id).await?,
     };
+
+    // Slurm lists nothing for an element that the job doesn't have.
+    let names_one_element = matches!(ranges.as_slice(), [only] if only.first == only.last);
+    let is_absent =
+        |code| names_one_element && matches!(code, Code::NotFound | Code::InvalidArgument);
+
+    let parts = match parts(grid, &job, ranges, filter).await {
+        Err(Failure::Grid(error)) if is_absent(error.code()) => Vec::new(),
+        other => other?,
+    };
+    Ok((Arc::new(job), parts))
+}
+
+async fn parts(
+    grid: &client::Grid,
+    job: &Job,
+    ranges: Vec<IndexRange>,
+    filter: &Filter,
+) -> Result<Vec<Part>, Failure> {
+    if job.nodes > 0 {
+        return Ok(vec![Part::Nodes(node_tasks(grid, job.id).await?)]);
+    }
+
     let request = ListTasksRequest {
         job_id: job.id,
         ranges,
         ..ListTasksRequest::default()
     };
+    if is_array(job) {
+        return elements(grid, job, request, filter).await;
+    }
 
-    let parts = if job.nodes > 0 {
-        vec![Part::Nodes(node_tasks(grid, job.id).await?)]
-    } else if is_array(&job) {
-        elements(grid, &job, request, filter).await?
-    } else {
-        let tasks = grid.jobs().list_tasks(request).await?.tasks;
-        vec![Part::Whole(tasks.into_iter().next().map(Box::new))]
-    };
-    Ok((Arc::new(job), parts))
+    let tasks = grid.jobs().list_tasks(request).await?.tasks;
+    Ok(vec![Part::Whole(tasks.into_iter().next().map(Box::new))])
 }
 
 async fn node_tasks(grid: &client::Grid, job_id: u64) -> Result<Vec<Task>, Failure> {

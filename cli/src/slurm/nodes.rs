@@ -1,344 +1,378 @@
 //! `sinfo`: partitions, which are queues here, and nodes, which are workers.
 
-use std::collections::BTreeMap;
+mod fields;
+mod row;
+pub mod status;
 
-use cli_base::{connection::context::Context, failure::Failure, view::output};
-use proto::v1::{Queue, Worker, WorkerState};
-use submission::sbatch::{GPU_MODEL_LABEL, getopt::Syntax};
+use std::{cmp::Reverse, collections::BTreeMap, env};
 
+use cli_base::{connection::context::Context, failure::Failure, terminal::tell};
+use proto::v1::{Queue, Worker};
+use submission::sbatch::getopt::{ParsedArgs, Syntax};
+
+use self::{
+    fields::{NodeColumn, NodeField},
+    row::Row,
+    status::NodeState,
+};
 use super::{
-    columns,
-    layout::{self, Cell, Field, Letters},
+    columns::{self, CLUSTER, hosts},
+    layout::{self, Format},
     listing,
 };
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "sinfo",
     command_follows: false,
-    options: "all,a clusters,M= dead,d exact,e federation format,o= Format,O= future,F hide iterate,i= list-reasons,R local long,l \
-        Node,N nodes,n= noconvert noheader,h partition,p= reservation,T responding,r sort,S= states,t= summarize,s verbose,v",
+    options: "all,a clusters,M= dead,d exact,e federation format,o= Format,O= future,F hide iterate,i= json list-reasons,R local long,l \
+        Node,N nodes,n= noconvert noheader,h partition,p= reservation,T responding,r sort,S= states,t= summarize,s verbose,v yaml",
 };
 
-/// The usual formats, behind a first column that is as wide as its names.
-const FORMAT: &str = " %.5a %.10l %.6D %.6t %N";
-const BY_NODE: &str = " %.6D %.9P %6t";
-const LONG: &str = " %.5a %.10l %.10s %.4r %.8h %.10g %.6D %.11T %N";
-const LONG_BY_NODE: &str = " %.6D %.9P %.11T %4c %.8z %.6m %.8d %.6w %.8f %20E";
-const SUMMARY: &str = " %.5a %.10l %.16F %N";
+/// The variables that stand for options.
+const VARIABLES: &str = "clusters=SLURM_CLUSTERS partition=SINFO_PARTITION sort=SINFO_SORT";
 
-/// A queue, and workers of one state.
-struct Row<'a> {
-    queue: &'a Queue,
-    state: &'static str,
-    workers: Vec<&'a Worker>,
-}
+/// The built-in formats. `#` stands for the width of the longest name.
+const DEFAULT: &str = "%#P %.5a %.10l %.6D %.6t %N";
+const LONG: &str = "%#P %.5a %.10l %.10s %.4r %.8h %.10g %.6D %.11T %N";
+const SUMMARY: &str = "%#P %.5a %.10l %.16F %N";
+const BY_NODE: &str = "%#N %.6D %.#P %6t";
+const LONG_BY_NODE: &str = "%#N %.6D %.#P %.11T %4c %.8z %.6m %.8d %.6w %.8f %20E";
+const REASONS: &str = "%20E %9u %19H %N";
+const LONG_REASONS: &str = "%20E %12U %19H %6t %N";
+
+/// The answer to every question about reservations.
+pub const NO_RESERVATIONS: &str = "No reservations in the system";
 
 /// Runs `sinfo`.
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let mut given = SYNTAX
-        .parse(words)?
-        .or_variables("partition=SINFO_PARTITION sort=SINFO_SORT");
-    let by_node = given.flag("Node");
-    let summary = given.flag("summarize");
-    let long = given.flag("long");
-    let exact = given.flag("exact");
-    let usual = match (by_node, long) {
-        (true, true) => LONG_BY_NODE,
-        (true, false) => BY_NODE,
-        _ if summary => SUMMARY,
-        (false, true) => LONG,
-        (false, false) => FORMAT,
-    };
-    let named = given
-        .take("Format")
-        .map(|names| as_letters(&names))
-        .transpose()?;
-    let format = given
-        .take("format")
-        .or(named)
-        .or_else(|| std::env::var("SINFO_FORMAT").ok());
-    let headers = !given.flag("noheader");
-    let partitions = given.take("partition");
-    let states = given
-        .take("states")
-        .map(|states| states.to_ascii_lowercase());
-    let nodes = listing::nodes(&mut given, "nodes")?;
-    given.pass_own_cluster();
-    given.finish("sinfo", "all hide local noconvert verbose");
-    let among = |list: &Option<String>, word: &str| {
-        list.as_ref()
-            .is_none_or(|list| list.split(',').any(|one| one == word))
-    };
-    // `alloc` is `allocated`, too.
-    let in_state = |worker: &Worker| {
-        states
-            .as_ref()
-            .is_none_or(|states| states.split(',').any(|one| one.starts_with(state(worker))))
-    };
+    let mut given = SYNTAX.parse(words)?.or_variables(VARIABLES);
+    listing::refuse(&given, "json yaml")?;
+    if given.flag("reservation") {
+        layout::print(NO_RESERVATIONS)?;
+        return Ok(0);
+    }
+
+    let pause = listing::pause(&mut given)?;
+    let selection = Selection::take(&mut given)?;
     let grid = context.grid()?;
-    let (queues, workers) = tokio::try_join!(grid.queues().all(), grid.workers().all())?;
-    let first = match by_node {
-        true => format!(
-            "%{}N",
-            workers
-                .iter()
-                .map(|worker| worker.name.len() + 1)
-                .fold(9, usize::max)
-        ),
-        false => format!(
-            "%{}P",
-            queues
-                .iter()
-                .map(|queue| queue.name.len())
-                .fold(9, usize::max)
-        ),
-    };
-    let letters = Letters::parse(&format.unwrap_or(first + usual), column)?;
-    if headers && long {
-        output::line(&columns::date_line())?;
-    }
-    if headers {
-        letters.line(|letter| header(letter).to_owned())?;
-    }
-    // A summary, or a format without per-node columns, does not split a queue's workers by state.
-    let whole = letters
-        .columns()
-        .all(|letter| !matches!(letter, 't' | 'T' | 'N' | 'n' | 'c' | 'm' | 'C' | 'O'))
-        || summary;
-    let shows = |wanted: &str| letters.columns().any(|letter| wanted.contains(letter));
-    for queue in queues
-        .iter()
-        .filter(|queue| among(&partitions, &queue.name))
-    {
-        let mut groups: BTreeMap<_, Vec<&Worker>> = BTreeMap::new();
-        for worker in workers
-            .iter()
-            .filter(|worker| (nodes.is_empty() || nodes.contains(&worker.name)) && in_state(worker))
-        {
-            let size = worker
-                .capacity
-                .filter(|_| exact && shows("cm"))
-                .map(|all| (all.cpu_milli, all.memory_mib));
-            let name = if by_node || shows("n") {
-                worker.name.as_str()
-            } else {
-                ""
-            };
-            let kind = (
-                gpus(worker).filter(|_| shows("G")),
-                features(worker).filter(|_| shows("fb")),
-                size,
-            );
-            groups
-                .entry((if whole { "" } else { state(worker) }, name, kind))
-                .or_default()
-                .push(worker);
+
+    loop {
+        let (queues, workers) = read(&grid).await?;
+        let format = format(&given, &queues, &workers);
+        let mut rows = selection.rows(&queues, &workers, &format);
+        sort(&mut rows, &given)?;
+
+        if given.get("noheader").is_none() {
+            print_header(&given, &format, pause.is_some())?;
         }
-        if groups.is_empty() && !by_node {
-            groups.insert(("n/a", "", (None, None, None)), Vec::new());
+        for row in &rows {
+            layout::print(&format.write(|field| row.value(field.column)))?;
         }
-        for ((state, ..), workers) in groups {
-            let row = Row {
-                queue,
-                state,
-                workers,
-            };
-            letters.line(|letter| row.value(letter))?;
+
+        let Some(pause) = pause else {
+            return Ok(0);
+        };
+        layout::print("")?;
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// All queues, and all workers in Slurm's order of names.
+pub async fn read(grid: &client::Grid) -> Result<(Vec<Queue>, Vec<Worker>), Failure> {
+    let (queues, mut workers) = tokio::try_join!(grid.queues().all(), grid.workers().all())?;
+    workers.sort_by_cached_key(|worker| hosts::sort_key(&worker.name));
+    Ok((queues, workers))
+}
+
+/// The partitions and nodes to list, and how finely.
+#[derive(Default)]
+struct Selection {
+    partitions: Vec<String>,
+    nodes: Vec<String>,
+    /// Lists of states, each of which a node must match.
+    states: Vec<String>,
+    by_node: bool,
+    is_exact: bool,
+    /// Whether a partition without a selected node has no line.
+    omits_empty: bool,
+}
+
+impl Selection {
+    fn take(given: &mut ParsedArgs) -> Result<Self, Failure> {
+        let by_node = given.get("Node").is_some();
+        let lists_reasons = given.get("list-reasons").is_some();
+
+        let mut states = Vec::from_iter(given.take("states"));
+        for list in &states {
+            NodeState::Idle.is_among(list)?;
         }
+        if lists_reasons && states.is_empty() {
+            states.push("down,drain".to_owned());
+        }
+        states.extend(given.flag("dead").then(|| "down".to_owned()));
+        states.extend(given.flag("responding").then(|| "idle,alloc".to_owned()));
+
+        Ok(Self {
+            partitions: given.list("partition"),
+            nodes: listing::nodes(given, "nodes")?,
+            states,
+            by_node,
+            is_exact: given.flag("exact"),
+            omits_empty: by_node || lists_reasons,
+        })
     }
-    Ok(0)
-}
 
-/// Slurm's name for the state of a worker.
-pub fn state(worker: &Worker) -> &'static str {
-    match worker.state() {
-        WorkerState::Ready if worker.running == 0 => "idle",
-        WorkerState::Ready if worker.free.unwrap_or_default().cpu_milli == 0 => "alloc",
-        WorkerState::Ready => "mix",
-        WorkerState::Unspecified | WorkerState::Silent => "down",
-        _ if worker.running > 0 => "drng",
-        _ => "drain",
+    fn admits(&self, worker: &Worker) -> bool {
+        let state = NodeState::of(worker);
+        let has_state = |list: &String| state.is_among(list).unwrap_or(false);
+        listing::admits(&self.nodes, &worker.name) && self.states.iter().all(has_state)
     }
-}
 
-impl Field for char {
-    fn is_free_text(self) -> bool {
-        matches!(self, 'N' | 'n' | 'G' | 'f' | 'b' | 'E')
-    }
-}
+    /// One row for all nodes that look alike in this format, by partition and then by state.
+    fn rows<'a>(
+        &self,
+        queues: &'a [Queue],
+        workers: &'a [Worker],
+        format: &Format<NodeField>,
+    ) -> Vec<Row<'a>> {
+        let mut rows: Vec<Row> = Vec::new();
+        let mut positions = BTreeMap::new();
 
-/// The letters and the long names of the columns, with their headers.
-const COLUMNS: [(char, &str, &str); 32] = [
-    ('a', "available", "AVAIL"),
-    ('A', "nodeai", "NODES(A/I)"),
-    ('b', "features_act", "ACTIVE_FEATURES"),
-    ('c', "cpus", "CPUS"),
-    ('C', "cpusstate", "CPUS(A/I/O/T)"),
-    ('d', "disk", "TMP_DISK"),
-    ('D', "nodes", "NODES"),
-    ('e', "freemem", "FREE_MEM"),
-    ('E', "reason", "REASON"),
-    ('f', "features", "AVAIL_FEATURES"),
-    ('F', "nodeaiot", "NODES(A/I/O/T)"),
-    ('g', "groups", "GROUPS"),
-    ('G', "gres", "GRES"),
-    ('h', "oversubscribe", "OVERSUBSCRIBE"),
-    ('l', "time", "TIMELIMIT"),
-    ('L', "defaulttime", "DEFAULTTIME"),
-    ('m', "memory", "MEMORY"),
-    ('n', "nodehost", "HOSTNAMES"),
-    ('N', "nodelist", "NODELIST"),
-    ('O', "cpusload", "CPU_LOAD"),
-    ('p', "prioritytier", "PRIO_TIER"),
-    ('P', "partition", "PARTITION"),
-    ('r', "root", "ROOT"),
-    ('R', "partitionname", "PARTITION"),
-    ('s', "size", "JOB_SIZE"),
-    ('t', "statecompact", "STATE"),
-    ('T', "statelong", "STATE"),
-    ('w', "weight", "WEIGHT"),
-    ('X', "sockets", "SOCKETS"),
-    ('Y', "cores", "CORES"),
-    ('z', "socketcorethread", "S:C:T"),
-    ('Z', "threads", "THREADS"),
-];
-
-fn column(letter: char) -> Option<char> {
-    COLUMNS
-        .iter()
-        .any(|(known, ..)| *known == letter)
-        .then_some(letter)
-}
-
-fn header(letter: char) -> &'static str {
-    COLUMNS
-        .iter()
-        .find(|(known, ..)| *known == letter)
-        .map_or("", |(.., header)| header)
-}
-
-/// The letters that say the same as the long names of `--Format`.
-fn as_letters(names: &str) -> Result<String, Failure> {
-    let find = |name: &str| {
-        COLUMNS
-            .iter()
-            .find(|(_, known, _)| known.eq_ignore_ascii_case(name))
-            .map(|(letter, ..)| (*letter, 20, false))
-    };
-    let letters = |cell: Cell<char>| {
-        format!(
-            "%{}{}{}",
-            if cell.right { "." } else { "" },
-            cell.width,
-            cell.column
-        )
-    };
-    Ok(layout::list(names, find)?
-        .into_iter()
-        .map(letters)
-        .collect())
-}
-
-/// `gpu:a100:4`.
-fn gpus(worker: &Worker) -> Option<String> {
-    let model = worker
-        .labels
-        .get(GPU_MODEL_LABEL)
-        .map(|model| format!("{model}:"))
-        .unwrap_or_default();
-    worker
-        .capacity
-        .filter(|capacity| capacity.gpus > 0)
-        .map(|capacity| format!("gpu:{model}{}", capacity.gpus))
-}
-
-/// The labels that `--constraint` can name.
-fn features(worker: &Worker) -> Option<String> {
-    let names: Vec<&str> = worker.labels.keys().map(String::as_str).collect();
-    (!names.is_empty()).then(|| names.join(","))
-}
-
-impl Row<'_> {
-    fn value(&self, letter: char) -> String {
-        let count = |states: &[&str]| {
-            self.workers
-                .iter()
-                .filter(|worker| states.contains(&state(worker)))
-                .count()
-        };
-        let busy = count(&["alloc", "mix"]);
-        let idle = count(&["idle"]);
-        let total = self.workers.len();
-        let least = |of: fn(&proto::v1::Capacity) -> u64| {
-            self.workers
-                .iter()
-                .map(|worker| of(&worker.capacity.unwrap_or_default()))
-                .min()
-                .unwrap_or(0)
-        };
-        let first = |of: fn(&Worker) -> Option<String>, none: &str| {
-            self.workers
-                .first()
-                .and_then(|worker| of(worker))
-                .unwrap_or_else(|| none.to_owned())
-        };
-        match letter {
-            // The asterisk marks the default partition.
-            'P' if self.queue.name == "default" => "default*".to_owned(),
-            'P' | 'R' => self.queue.name.clone(),
-            'a' if self.queue.paused => "down".to_owned(),
-            'a' if self.queue.draining => "drain".to_owned(),
-            'a' => "up".to_owned(),
-            'A' => format!("{busy}/{idle}"),
-            'l' => "infinite".to_owned(),
-            'D' => total.to_string(),
-            't' => self.state.to_owned(),
-            'T' => match self.state {
-                "alloc" => "allocated".to_owned(),
-                "mix" => "mixed".to_owned(),
-                "drng" => "draining".to_owned(),
-                "drain" => "drained".to_owned(),
-                other => other.to_owned(),
-            },
-            'N' | 'n' => self
-                .workers
-                .iter()
-                .map(|worker| worker.name.as_str())
-                .collect::<Vec<_>>()
-                .join(","),
-            'c' | 'X' => (least(|capacity| capacity.cpu_milli) / 1000).to_string(),
-            'm' => least(|capacity| capacity.memory_mib).to_string(),
-            'C' => {
-                let sum = |of: fn(&Worker) -> u64| {
-                    self.workers.iter().map(|worker| of(worker)).sum::<u64>() / 1000
-                };
-                let all = sum(|worker| worker.capacity.unwrap_or_default().cpu_milli);
-                let free = sum(|worker| worker.free.unwrap_or_default().cpu_milli);
-                format!("{}/{free}/0/{all}", all.saturating_sub(free))
+        for single in self.single_rows(queues, workers) {
+            let position = *positions
+                .entry(self.likeness(&single, format))
+                .or_insert(rows.len());
+            match rows.get_mut(position) {
+                Some(row) => row.workers.extend(single.workers),
+                None => rows.push(single),
             }
-            'z' => format!("{}:1:1", self.value('X')),
-            'h' => "NO".to_owned(),
-            'r' => "no".to_owned(),
-            's' => "1-infinite".to_owned(),
-            'Y' | 'Z' | 'p' | 'w' => "1".to_owned(),
-            'd' => (least(|capacity| capacity.scratch_gib) * 1024).to_string(),
-            'e' => self
-                .workers
-                .iter()
-                .map(|worker| worker.free.unwrap_or_default().memory_mib)
-                .min()
-                .unwrap_or(0)
-                .to_string(),
-            'E' => first(
-                |worker| Some(worker.reason.clone()).filter(|reason| !reason.is_empty()),
-                "none",
-            ),
-            'f' | 'b' => first(features, "(null)"),
-            'G' => first(gpus, "(null)"),
-            'g' => "all".to_owned(),
-            'L' => "n/a".to_owned(),
-            'F' => format!("{busy}/{idle}/{}/{total}", total - busy - idle),
-            _ => "N/A".to_owned(),
         }
+
+        // A worker comes once for each of its partitions.
+        for row in &mut rows {
+            row.workers
+                .sort_by_cached_key(|worker| hosts::sort_key(&worker.name));
+            row.workers.dedup_by(|left, right| left.name == right.name);
+        }
+        rows
+    }
+
+    /// A row for each selected node in each selected partition.
+    fn single_rows<'a>(&self, queues: &'a [Queue], workers: &'a [Worker]) -> Vec<Row<'a>> {
+        let mut selected: Vec<&Worker> = workers
+            .iter()
+            .filter(|worker| self.admits(worker))
+            .collect();
+        selected.sort_by_key(|worker| NodeState::of(worker));
+
+        let mut rows = Vec::new();
+        for queue in queues
+            .iter()
+            .filter(|queue| listing::admits(&self.partitions, &queue.name))
+        {
+            let count_before = rows.len();
+            let members = selected
+                .iter()
+                .filter(|worker| status::serves(worker, queue));
+            rows.extend(members.map(|worker| Row {
+                queue,
+                workers: vec![worker],
+            }));
+
+            if rows.len() == count_before && !self.omits_empty {
+                rows.push(Row {
+                    queue,
+                    workers: Vec::new(),
+                });
+            }
+        }
+        rows
+    }
+
+    /// The texts that two rows must share to become one.
+    fn likeness(&self, row: &Row, format: &Format<NodeField>) -> Vec<String> {
+        let shown = format.columns().map(|field| field.column);
+        let mut columns: Vec<NodeColumn> = shown
+            .filter(|column| column.splits_lines(self.is_exact))
+            .collect();
+        if self.by_node {
+            columns.extend([NodeColumn::Host, NodeColumn::Partition]);
+        }
+        columns
+            .into_iter()
+            .map(|column| row.value(column))
+            .collect()
+    }
+}
+
+/// Applies `--sort=P,-m`. `#P` is the order in which the rows come.
+fn sort(rows: &mut [Row], given: &ParsedArgs) -> Result<(), Failure> {
+    let default = given.get("Node").map_or("", |_| "N");
+    let keys = given.get("sort").unwrap_or(default).split(',');
+
+    for key in keys
+        .rev()
+        .filter(|key| !key.is_empty() && !key.contains('#'))
+    {
+        let letter = key.trim_start_matches(['+', '-']).parse().ok();
+        let invalid = || Failure::usage("", format!("Invalid sort specification: {key}"));
+        let column = letter
+            .and_then(fields::by_letter)
+            .ok_or_else(invalid)?
+            .column;
+
+        match key.starts_with('-') {
+            true => rows.sort_by_cached_key(|row| Reverse(row.sort_key(column))),
+            false => rows.sort_by_cached_key(|row| row.sort_key(column)),
+        }
+    }
+    Ok(())
+}
+
+fn print_header(
+    given: &ParsedArgs,
+    format: &Format<NodeField>,
+    repeats: bool,
+) -> Result<(), Failure> {
+    if repeats || given.get("long").is_some() {
+        layout::print(&columns::date_line())?;
+    }
+    if given.get("clusters").is_some() {
+        layout::print(&format!("CLUSTER: {CLUSTER}"))?;
+    }
+    layout::print(&format.write(|field| field.header.to_owned()))
+}
+
+/// The format of the options, or else of the environment.
+fn format(given: &ParsedArgs, queues: &[Queue], workers: &[Worker]) -> Format<NodeField> {
+    let has = |option: &str| given.get(option).is_some();
+    let built_in = |format: &str| built_in_format(format, queues, workers);
+
+    match (given.get("format"), given.get("Format")) {
+        (Some(letters), _) => of_letters(letters),
+        (_, Some(names)) => of_names(names),
+        _ if has("summarize") => built_in(SUMMARY),
+        _ if has("Node") => built_in(if has("long") { LONG_BY_NODE } else { BY_NODE }),
+        _ if has("list-reasons") => built_in(if has("long") { LONG_REASONS } else { REASONS }),
+        _ => match env::var("SINFO_FORMAT") {
+            Ok(letters) => of_letters(&letters),
+            Err(_) => built_in(if has("long") { LONG } else { DEFAULT }),
+        },
+    }
+}
+
+fn built_in_format(format: &str, queues: &[Queue], workers: &[Worker]) -> Format<NodeField> {
+    let partition_width = queues
+        .iter()
+        .map(|queue| queue.name.len())
+        .fold(9, usize::max);
+    let node_width = workers
+        .iter()
+        .map(|worker| worker.name.len() + 1)
+        .fold(9, usize::max);
+    let format = format
+        .replace("#P", &format!("{partition_width}P"))
+        .replace("#N", &format!("{node_width}N"));
+
+    // These columns are aligned for people, so a reason keeps its blanks.
+    let verbatim = |field| NodeField {
+        is_free_text: false,
+        ..field
+    };
+    Format::of_letters(&format, |letter| fields::by_letter(letter).map(verbatim))
+}
+
+fn of_letters(text: &str) -> Format<NodeField> {
+    if text == "%all" {
+        return all_fields();
+    }
+
+    let format = Format::of_letters(text, fields::by_letter);
+    for letter in &format.unknown {
+        tell!("Invalid node format specification: {letter}");
+    }
+    format
+}
+
+fn of_names(text: &str) -> Format<NodeField> {
+    if text.eq_ignore_ascii_case("all") {
+        return all_fields();
+    }
+
+    let format = Format::of_names(text, fields::by_name);
+    for name in &format.unknown {
+        tell!("sinfo: error: Invalid job format specification: {name}");
+    }
+    format
+}
+
+/// `%all`, in which Slurm puts a blank behind each field with a capital letter.
+fn all_fields() -> Format<NodeField> {
+    let letters = layout::all_letters().filter(|letter| fields::by_letter(*letter).is_some());
+    let field = |letter: char| match letter.is_uppercase() {
+        true => format!("%{letter} "),
+        false => format!("%{letter}"),
+    };
+    Format::of_letters(
+        &letters.map(field).collect::<Vec<_>>().join("|"),
+        fields::by_letter,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::v1::{Capacity, WorkerState};
+
+    use super::*;
+
+    fn worker(name: &str, cpus: u64, state: WorkerState) -> Worker {
+        let capacity = Some(Capacity {
+            cpu_milli: cpus * 1000,
+            ..Capacity::default()
+        });
+        Worker {
+            name: name.to_owned(),
+            state: state.into(),
+            capacity,
+            free: capacity,
+            ..Worker::default()
+        }
+    }
+
+    fn listing(selection: &Selection, letters: &str) -> Vec<String> {
+        let queues = ["a", "b"].map(|name| Queue {
+            name: name.to_owned(),
+            ..Queue::default()
+        });
+        let mut workers = [
+            worker("n1", 4, WorkerState::Ready),
+            worker("n2", 8, WorkerState::Ready),
+            worker("n3", 2, WorkerState::Cordoned),
+        ];
+        workers[2]
+            .labels
+            .insert("millgrid/queue".to_owned(), "b".to_owned());
+
+        let format = of_letters(letters);
+        let rows = selection.rows(&queues, &workers, &format);
+        rows.iter()
+            .map(|row| format.write(|field| row.value(field.column)))
+            .collect()
+    }
+
+    #[test]
+    fn nodes_share_a_line_unless_a_shown_field_tells_them_apart() {
+        let all = Selection::default();
+        assert_eq!(
+            listing(&all, "%P %t %c %N"),
+            ["a idle 4+ n[1-2]", "b drain 2 n3", "b idle 4+ n[1-2]"]
+        );
+        assert_eq!(listing(&all, "%D %C"), ["3 0/12/2/14"]);
+
+        let exact = Selection {
+            is_exact: true,
+            ..all
+        };
+        assert_eq!(listing(&exact, "%c %N"), ["4 n1", "8 n2", "2 n3"]);
     }
 }
