@@ -21,6 +21,10 @@ ip link set lo up
 # Slurm resolves no name on a machine whose only address is 127.0.0.1.
 ip address add 127.0.0.2/8 dev lo
 install -D -m 600 -t /run/slurm "$here"/*.conf
+# A recording may replace settings, by lines such as `## slurm.conf: KEY=VALUE`.
+sed -n 's/^## slurm.conf: //p' "$recording" | while read -r setting; do
+  sed -i -e "\$a $setting" -e "/^${setting%%=*}=/d" /run/slurm/slurm.conf
+done
 mkdir /run/{database,mysqld,work}
 export SLURM_CONF=/run/slurm/slurm.conf
 soon() { timeout 120 bash -c "until $1; do sleep 0.2; done" &>/dev/null || { echo "never: $1" >&2; tail /run/*.log >&2; exit 1; }; }
@@ -29,8 +33,8 @@ mariadbd --no-defaults --user=root --datadir=/run/database --skip-grant-tables &
 soon '[[ -S /run/mysqld/mysqld.sock ]]'
 slurmdbd -D &>/run/slurmdbd.log &
 soon 'sacctmgr -i add cluster millgrid'
-sacctmgr -iQ add account lab
-sacctmgr -iQ add user root account=lab
+sacctmgr -i add account lab >/dev/null
+sacctmgr -i add user root account=lab >/dev/null
 # The daemons look at their own names, which Debian gives them only at installation.
 for name in slurmctld slurmd slurmstepd; do ln -s /usr/sbin/$name-wlm /run/$name; done
 /run/slurmctld -D &>/run/slurmctld.log &

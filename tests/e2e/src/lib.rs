@@ -22,6 +22,7 @@ mod output;
 mod ports;
 mod processes;
 mod programs;
+pub mod slurm;
 mod store;
 mod transcript;
 mod uplink;

@@ -1,25 +1,80 @@
 //! Slurm's commands on a grid, against what the real ones answered.
 
-use std::fs;
+use std::{collections::BTreeSet, fs};
 
-use e2e::{CommandLine, Grid, Options, Test};
+use e2e::{
+    CommandLine, Grid, Options, Test,
+    slurm::{self, Answers},
+};
 
 pub const SETUP: &str = "millgrid slurm install ~/bin && millgrid queue create main";
 
-/// Checks that a new grid gives the answers of a transcript.
-pub fn replay(transcript: &str) -> Test {
+/// Checks that a new grid gives the answers of a recording, except for the differences in the manual.
+pub fn replay(name: &str) -> Test {
     let grid = Grid::start(Options {
         workers: 1,
         cpus: 4,
         ..Options::default()
     });
     grid.shell(SETUP).ok();
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/slurm");
-    grid.shell(&format!(
-        "bash '{folder}/replay.sh' '{folder}/{transcript}' | diff -u '{folder}/{transcript}' -"
-    ))
-    .ok();
+
+    let recording = slurm::folder().join(name);
+    let script = slurm::folder().join("replay.sh");
+    let replayed = grid
+        .shell(&format!(
+            "bash '{}' '{}'",
+            script.display(),
+            recording.display()
+        ))
+        .ok();
+
+    let recorded = fs::read_to_string(recording).unwrap();
+    let problems = Answers::parse(&recorded).compare(
+        &Answers::parse(&replayed.stdout),
+        &slurm::documented_differences(),
+    );
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
     grid
+}
+
+#[test]
+fn every_documented_difference_is_an_item_of_a_recording() {
+    let mut unproven = slurm::documented_differences();
+    assert!(!unproven.is_empty());
+
+    for path in slurm::recordings() {
+        let recorded = fs::read_to_string(path).unwrap();
+        let names = Answers::parse(&recorded).names();
+        unproven.retain(|name| !names.contains(name.as_str()));
+    }
+    assert_eq!(unproven, BTreeSet::new());
+}
+
+#[test]
+fn an_item_either_matches_or_is_a_documented_difference() {
+    let recorded = Answers::parse("$ a\n1\n$ b\n? known\n2\n! why\n");
+    let excused = BTreeSet::from(["known".to_owned()]);
+
+    for (answers, problem_count) in [
+        ("$ a\n1\n$ b\n? known\n3\n", 0),
+        ("$ a\n9\n$ b\n? known\n3\n", 1),
+        ("$ a\n1\n! a note\n$ b\n? known\n3\n", 1),
+        ("$ a\n1\n$ b\n? known\n2\n! other words\n", 1),
+        ("$ a\n1\n", 2),
+    ] {
+        let problems = recorded.compare(&Answers::parse(answers), &excused);
+        assert_eq!(problems.len(), problem_count, "{answers}: {problems:?}");
+    }
+}
+
+#[test]
+fn every_format_field_prints_what_it_prints_in_the_real_slurm() {
+    replay("fields.txt");
+}
+
+#[test]
+fn queries_and_updates_get_the_answers_of_the_real_slurm() {
+    replay("queries.txt");
 }
 
 #[test]
