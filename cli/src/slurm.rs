@@ -1,7 +1,7 @@
 //! The commands of Slurm, for tools and users that know them: one program that acts by the name it is called by.
 //!
 //! Stdout and exit codes match those of Slurm's own commands, recorded in `tests/e2e/slurm/`. Options without a meaning here
-//! are named on stderr, unless that is the same pipe or file as stdout.
+//! are named on stderr, unless that is the same pipe or file as stdout. The query commands never name them.
 
 mod accounting;
 mod accounts;

@@ -5,7 +5,11 @@ mod window;
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use cli_base::{connection::context::Context, failure::Failure, grammar::slurm};
+use cli_base::{
+    connection::{context::Context, worker_names},
+    failure::Failure,
+    grammar::slurm,
+};
 use submission::sbatch::{
     self, OptionError,
     getopt::{ParsedArgs, Syntax},
@@ -56,12 +60,15 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let jobs = given.list("jobs");
     let window = Window::take(&mut given, !jobs.is_empty())?;
     let conditions = Conditions::take(&mut given)?;
-    let filter = Filter {
+    let mut filter = Filter {
         reasons: needs_reasons,
         ..filter(&mut given, &jobs, &window, &presenter)?
     };
 
-    let mut lines = listing::lines(&context.grid()?, &filter).await?;
+    let grid = context.grid()?;
+    filter.nodes = worker_names::resolve(&grid, &filter.nodes).await?;
+
+    let mut lines = listing::lines(&grid, &filter).await?;
     lines.retain(|line| window.admits(line) && conditions.admit(line, &presenter));
 
     if !given.flag("noheader") {

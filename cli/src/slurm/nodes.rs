@@ -6,7 +6,11 @@ pub mod status;
 
 use std::{cmp::Reverse, collections::BTreeMap, env};
 
-use cli_base::{connection::context::Context, failure::Failure, terminal::tell};
+use cli_base::{
+    connection::{context::Context, worker_names},
+    failure::Failure,
+    terminal::tell,
+};
 use proto::v1::{Queue, Worker};
 use submission::sbatch::getopt::{ParsedArgs, Syntax};
 
@@ -53,8 +57,9 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     }
 
     let pause = listing::pause(&mut given)?;
-    let selection = Selection::take(&mut given)?;
+    let mut selection = Selection::take(&mut given)?;
     let grid = context.grid()?;
+    selection.nodes = worker_names::resolve(&grid, &selection.nodes).await?;
 
     loop {
         let (queues, workers) = read(&grid).await?;

@@ -5,7 +5,10 @@ mod fields;
 use std::{cmp::Reverse, env, time::Duration};
 
 use cli_base::{
-    connection::context::Context, failure::Failure, terminal::tell, view::times::moment,
+    connection::{context::Context, worker_names},
+    failure::Failure,
+    terminal::tell,
+    view::times::moment,
 };
 use jiff::Timestamp;
 use submission::sbatch::getopt::{ParsedArgs, Syntax};
@@ -45,6 +48,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let pause = listing::pause(&mut given)?;
     let mut query = Query::take(&mut given, pause.is_some())?;
     let grid = context.grid()?;
+    query.filter.nodes = worker_names::resolve(&grid, &query.filter.nodes).await?;
 
     loop {
         let lines = query.lines(&grid).await?;

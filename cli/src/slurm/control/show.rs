@@ -4,7 +4,7 @@ mod cluster;
 mod job;
 
 use cli_base::{
-    connection::context::Context,
+    connection::{context::Context, worker_names},
     failure::Failure,
     grammar::slurm,
     terminal::{one_line, tell},
@@ -227,6 +227,7 @@ impl Query<'_> {
         let presenter = Presenter::new(ColumnStyle::Record);
         let mut exit_code = 0;
         for name in names {
+            let name = worker_names::full_name(&workers, &name)?;
             match workers.iter().find(|worker| worker.name == name) {
                 Some(worker) => self.print(&cluster::node(worker, &queues, &presenter))?,
                 None => exit_code = answer(&format!("Node {name} not found"), 1)?,

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use cli_base::{
-    connection::context::{self, Context},
+    connection::{
+        context::{self, Context},
+        worker_names,
+    },
     failure::Failure,
     grammar::{duration::proto_duration, selector::JobRef, slurm},
     terminal::tell,
@@ -241,7 +244,7 @@ async fn update_nodes(
     }
 
     let cordon_reason = cordon_reason(state.ok_or_else(no_changes)?, reason)?;
-    for name in names {
+    for name in worker_names::resolve(grid, &names).await? {
         if is_not_found(set_cordon(grid, name, cordon_reason).await)? {
             tell!("slurm_update error: Invalid node name specified");
             return Ok(1);

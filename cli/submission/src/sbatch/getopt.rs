@@ -253,7 +253,7 @@ impl Syntax {
         };
         format!(
             "Usage: {0} [OPTIONS...] [ARGUMENTS...]\n\nSlurm's {0} for a Millgrid grid. Options mean what Slurm's manual says; one that \
-             has no\nmeaning here is named on stderr when it is used.\n{1}",
+             has no\nmeaning here is ignored.\n{1}",
             self.program,
             self.names().map(option).collect::<String>()
         )

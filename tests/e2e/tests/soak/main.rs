@@ -22,6 +22,7 @@ mod recipes;
 mod schedules;
 mod shipping;
 mod slurm_clients;
+mod slurm_recordings;
 #[path = "../store_suite/mod.rs"]
 mod store_suite;
 mod stores;
