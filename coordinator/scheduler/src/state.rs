@@ -12,10 +12,7 @@ pub(crate) mod rejection;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
-use proto::{
-    internal::{Command, Entry, command, state_header::Meter},
-    v1::Destination,
-};
+use proto::internal::{Command, Entry, command, state_header::Meter};
 
 use self::indexes::Indexes;
 use crate::{
@@ -24,7 +21,7 @@ use crate::{
     job::Jobs,
     limits,
     resources::{licenses::Licenses, pools::Pool, session::Session},
-    retention::{history::History, outbox::Outbox},
+    retention::{history::History, outbox::Outboxes},
     rules::OLDEST_RULES,
     sharing::{
         access::Access,
@@ -75,8 +72,7 @@ pub struct State {
     pub(crate) history: History,
     /// The memory of the smallest voter, from which the limit of the state follows; 0: no limit.
     pub(crate) voter_memory_bytes: u64,
-    /// One for each destination, by its number.
-    pub(crate) outboxes: [Outbox; Destination::ALL.len()],
+    pub(crate) outboxes: Outboxes,
     pub(crate) schedules: Schedules,
     pub(crate) budgets: Budgets,
     pub(crate) meter: Meter,
@@ -115,7 +111,7 @@ impl State {
             blobs: Blobs::default(),
             history: History::default(),
             voter_memory_bytes: 0,
-            outboxes: Destination::ALL.map(Outbox::new),
+            outboxes: Outboxes::default(),
             schedules: Schedules::default(),
             budgets: Budgets::default(),
             meter: Meter::default(),

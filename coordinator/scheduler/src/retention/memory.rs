@@ -13,9 +13,7 @@ use proto::{
 
 pub(crate) use self::{footprint::allocated, ledger::Ledger};
 use super::outbox::NOTICE_BYTES;
-use crate::{
-    Feature, Holdings, Outbox, Outcome, Rejection, State, apply::Transition, job::Job, limits,
-};
+use crate::{Feature, Holdings, Outcome, Rejection, State, apply::Transition, job::Job, limits};
 
 /// The entries of the state's smaller tables.
 const BLOB_BYTES: u64 = 256;
@@ -67,7 +65,7 @@ impl State {
             + self.blobs.stored.len() as u64 * BLOB_BYTES
             + self.history.segments.len() as u64 * SEGMENT_BYTES
             + self.session_workers.len() as u64 * SESSION_BYTES
-            + self.outboxes.iter().map(Outbox::bytes).sum::<u64>();
+            + self.outboxes.bytes();
         Memory {
             used_bytes: all.used_bytes() + self.indexes.ledger.ended_bytes + tables,
             reserved_bytes: all.reserved_bytes(),

@@ -15,11 +15,14 @@ mod tests;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use proto::{internal::SetOutbox, v1::Destination};
+use proto::{
+    internal::{SetOutbox, StateOutbox},
+    v1::Destination,
+};
 
 pub use self::copies::JobCopy;
 use self::{copies::Copies, deliveries::Deliveries};
-use crate::{Feature, Outcome, Rejection, State, apply::Transition};
+use crate::{Feature, Outcome, Rejection, SnapshotError, State, apply::Transition};
 
 /// The memory of one item.
 pub(crate) const NOTICE_BYTES: u64 = 96;
@@ -53,6 +56,48 @@ impl From<UnsentEnd> for Notice {
     }
 }
 
+/// The outboxes of all destinations. Only this module changes them.
+#[derive(Debug, Clone)]
+pub(crate) struct Outboxes {
+    by_destination: [Outbox; Destination::ALL.len()],
+}
+
+impl Default for Outboxes {
+    fn default() -> Self {
+        Self {
+            by_destination: Destination::ALL.map(Outbox::new),
+        }
+    }
+}
+
+impl Outboxes {
+    /// The memory that is counted for all waiting ends and their copies of jobs.
+    pub fn bytes(&self) -> u64 {
+        self.by_destination.iter().map(Outbox::bytes).sum()
+    }
+
+    /// The number of waiting ends, by destination.
+    pub fn waiting(&self) -> [u64; Destination::ALL.len()] {
+        self.by_destination.each_ref().map(Outbox::waiting)
+    }
+
+    /// The number of ends that found their outbox full, by destination.
+    pub fn dropped(&self) -> [u64; Destination::ALL.len()] {
+        self.by_destination.each_ref().map(Outbox::dropped)
+    }
+
+    /// The outboxes' pieces of a snapshot.
+    pub fn pieces(&self) -> impl Iterator<Item = StateOutbox> + '_ {
+        self.by_destination.iter().flat_map(Outbox::pieces)
+    }
+
+    /// Adds a piece of a snapshot to the outbox that it names.
+    pub fn read(&mut self, piece: StateOutbox) -> Result<(), SnapshotError> {
+        let outbox = &mut self.by_destination[piece.destination() as usize];
+        outbox.read(piece)
+    }
+}
+
 /// A destination's ends in the order of the log. Each has a position, counted from 0 over the grid's whole life.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outbox {
@@ -75,7 +120,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    pub(crate) fn new(destination: Destination) -> Self {
+    fn new(destination: Destination) -> Self {
         // Webhooks need no setting.
         Self {
             destination,
@@ -105,7 +150,7 @@ impl Outbox {
     }
 
     /// The memory that is counted for the waiting ends and their copies of jobs.
-    pub(crate) fn bytes(&self) -> u64 {
+    fn bytes(&self) -> u64 {
         self.waiting() * NOTICE_BYTES + self.copies.bytes()
     }
 
@@ -193,11 +238,11 @@ impl Outbox {
 impl State {
     /// The ends that have not been sent to a destination yet.
     pub fn outbox(&self, destination: Destination) -> &Outbox {
-        &self.outboxes[destination as usize]
+        &self.outboxes.by_destination[destination as usize]
     }
 
-    pub(crate) fn outbox_mut(&mut self, destination: Destination) -> &mut Outbox {
-        &mut self.outboxes[destination as usize]
+    fn outbox_mut(&mut self, destination: Destination) -> &mut Outbox {
+        &mut self.outboxes.by_destination[destination as usize]
     }
 
     /// Whether an end of this job has yet to be written to the accounting database.

@@ -123,7 +123,7 @@ impl Reader {
             }
             Piece::Segments(segments) => self.segments(segments),
             Piece::Gone(gone) => self.gone(gone),
-            Piece::Outbox(outbox) => self.state.outbox_mut(outbox.destination()).read(outbox),
+            Piece::Outbox(outbox) => self.state.outboxes.read(outbox),
             Piece::Schedules(schedules) => self.state.read_schedules(schedules),
             Piece::Definitions(definitions) => {
                 self.state.read_definitions(definitions);

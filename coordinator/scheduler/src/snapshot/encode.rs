@@ -37,12 +37,7 @@ impl State {
             .chain(self.segment_pieces())
             .chain(self.gone_pieces());
         let before = before
-            .chain(
-                self.outboxes
-                    .iter()
-                    .flat_map(crate::Outbox::pieces)
-                    .map(Piece::Outbox),
-            )
+            .chain(self.outboxes.pieces().map(Piece::Outbox))
             .chain(self.schedules.pieces().map(Piece::Schedules));
         let before = before.chain(self.definitions.pieces().map(Piece::Definitions));
         let jobs = self.jobs.by_shard().flat_map(|shard| {

@@ -114,8 +114,8 @@ impl State {
             leased_tasks: loads().map(|load| load.running).sum(),
             unpublished_outputs: self.indexes.owners.all.unpublished,
             memory: self.memory(),
-            unsent_ends: self.outboxes.each_ref().map(crate::Outbox::waiting),
-            dropped_ends: self.outboxes.each_ref().map(crate::Outbox::dropped),
+            unsent_ends: self.outboxes.waiting(),
+            dropped_ends: self.outboxes.dropped(),
             evictions: self
                 .queues
                 .values()

@@ -124,7 +124,7 @@ impl State {
             log_index: self.index.saturating_sub(1),
             most_bytes: self.outbox_capacity() as u64 * NOTICE_BYTES / 4,
         };
-        for outbox in &mut self.outboxes {
+        for outbox in &mut self.outboxes.by_destination {
             if let Some(job) = self.jobs.get(id) {
                 outbox.copy_job(job, &occasion);
             } else if let Some(gone) = self.jobs.gone(id) {

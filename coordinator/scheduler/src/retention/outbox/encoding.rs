@@ -17,7 +17,7 @@ const COPIES_PIECE_BYTES: u64 = 512 << 10;
 
 impl Outbox {
     /// The outbox's snapshot pieces. A never used outbox has none, so older releases can read that snapshot.
-    pub(crate) fn pieces(&self) -> impl Iterator<Item = StateOutbox> + '_ {
+    pub(super) fn pieces(&self) -> impl Iterator<Item = StateOutbox> + '_ {
         let is_unused = *self == Self::new(self.destination);
         let empty = (self.ends.is_empty() && !is_unused).then(|| self.header());
         let ends = self
@@ -108,7 +108,7 @@ impl Outbox {
         piece
     }
 
-    pub(crate) fn read(&mut self, piece: StateOutbox) -> Result<(), SnapshotError> {
+    pub(super) fn read(&mut self, piece: StateOutbox) -> Result<(), SnapshotError> {
         self.next = self.next.max(piece.first);
         if Destination::try_from(piece.destination).is_err()
             || piece.jobs.len() != piece.tasks.len()

@@ -90,7 +90,12 @@ impl State {
             .has(Feature::OutboxShares)
             .then_some(&job.settings.owner);
         let capacity = self.outbox_capacity();
-        for outbox in self.outboxes.iter_mut().filter(|outbox| outbox.open) {
+        for outbox in self
+            .outboxes
+            .by_destination
+            .iter_mut()
+            .filter(|outbox| outbox.open)
+        {
             match outbox.destination {
                 Destination::Events | Destination::Accounting => {
                     outbox.add(
@@ -134,6 +139,7 @@ impl State {
             let capacity = self.outbox_capacity();
             for outbox in self
                 .outboxes
+                .by_destination
                 .iter_mut()
                 .filter(|outbox| outbox.takes_tasks_of(job))
             {
@@ -155,6 +161,7 @@ impl State {
         let job = self.jobs.get(id).filter(|_| self.may_post_task_ends())?;
         let is_taken = self
             .outboxes
+            .by_destination
             .iter()
             .any(|outbox| outbox.takes_tasks_of(job));
         is_taken.then(|| TasksBeforeChange {
@@ -179,6 +186,7 @@ impl State {
         let capacity = self.outbox_capacity();
         for outbox in self
             .outboxes
+            .by_destination
             .iter_mut()
             .filter(|outbox| outbox.takes_tasks_of(job))
         {
@@ -197,7 +205,7 @@ impl State {
         if self.has(Feature::OutboxShares) {
             return;
         }
-        let outbox = &mut self.outboxes[Destination::Events as usize];
+        let outbox = &mut self.outboxes.by_destination[Destination::Events as usize];
         let Some(job) = self.jobs.get(id).filter(|job| outbox.takes_tasks_of(job)) else {
             return;
         };
