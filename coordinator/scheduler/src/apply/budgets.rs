@@ -17,13 +17,10 @@ use crate::{
     job::Record,
     limits,
     sharing::{
-        budgets::{Allowance, Budget, Scope, allowance_nanos, period_end_ms},
+        budgets::{Allowance, Budget, Scope},
         preemption::Eviction,
     },
 };
-
-/// A clock that steps back by less than this, just after a reset, doesn't bring the same reset a second time.
-const CLOCK_STEP_MS: i64 = 3_600_000;
 
 impl State {
     pub(crate) fn admit_budget(&self, set: &SetBudget) -> Result<(), Rejection> {
@@ -82,17 +79,6 @@ impl State {
         let hint = "list them with `millgrid budget ls`";
         Err(Rejection::new(Code::NotFound, ErrorReason::BudgetNotFound, "name", message).hint(hint))
     }
-
-    /// The budgets whose period has ended, or was chosen by a clock that was ahead.
-    pub(super) fn outdated_budgets(&self, wall_ms: i64) -> impl Iterator<Item = &Budget> {
-        self.budgets.iter().filter(move |budget| {
-            let earliest_reset_ms = period_end_ms(budget.period(), wall_ms);
-            let latest_reset_ms =
-                period_end_ms(budget.period(), wall_ms.saturating_add(CLOCK_STEP_MS));
-
-            !(earliest_reset_ms..=latest_reset_ms).contains(&budget.reset_ms)
-        })
-    }
 }
 
 /// Refuses to give an existing budget another owner or queue. The command may leave both empty.
@@ -113,31 +99,9 @@ fn admit_same_scope(budget: &Budget, set: &SetBudget) -> Result<(), Rejection> {
 
 impl Transition<'_> {
     pub fn set_budget(&mut self, set: &SetBudget) -> Outcome {
-        let mut budget = match self.state.budgets.get(&set.name) {
-            Some(known) => known.clone(),
-            None => Budget {
-                name: set.name.clone(),
-                owner: set.owner.clone(),
-                queue: set.queue.clone(),
-                ..Budget::default()
-            },
-        };
+        let scope = self.state.budgets.set(set, self.state.wall_ms);
+        self.changed_scopes.insert(scope);
 
-        let period = match (set.period(), budget.period()) {
-            (BudgetPeriod::Unspecified, BudgetPeriod::Unspecified) => BudgetPeriod::Month,
-            (BudgetPeriod::Unspecified, current) => current,
-            (asked, _) => asked,
-        };
-        if period != budget.period() {
-            budget.period = period.into();
-            budget.reset_ms = period_end_ms(period, self.state.wall_ms);
-        }
-
-        if let Some(limit_nanos) = set.limit_nanos {
-            budget.limit_nanos = limit_nanos;
-        }
-
-        self.put_budget(budget);
         Outcome::Budget(set.name.clone())
     }
 
@@ -155,51 +119,35 @@ impl Transition<'_> {
 
     /// Moves budgets into the period of a time on which the members' clocks agree, and returns their number.
     pub(super) fn reset_budgets(&mut self, wall_ms: i64) -> u32 {
-        if self.state.outdated_budgets(wall_ms).next().is_none() {
+        if self.state.budgets.outdated(wall_ms).next().is_none() {
             return 0;
         }
 
         // The costs up to now belong to the old period.
         self.meter();
 
-        let outdated: Vec<Budget> = self.state.outdated_budgets(wall_ms).cloned().collect();
-        let count = outdated.len() as u32;
-        for mut budget in outdated {
-            // A budget whose period was only chosen by a wrong clock keeps its spending.
-            let period_has_ended = budget.reset_ms <= wall_ms;
-            if period_has_ended {
-                budget.spent_nanos = 0;
-            }
-            budget.reset_ms = period_end_ms(budget.period(), wall_ms);
-            self.put_budget(budget);
-        }
+        let scopes = self.state.budgets.reset(wall_ms);
+        let count = scopes.len() as u32;
+        self.changed_scopes.extend(scopes);
 
         count
-    }
-
-    fn put_budget(&mut self, budget: Budget) {
-        self.changed_scopes.insert(Scope::of(&budget));
-        self.state.budgets.put(budget);
     }
 
     /// Blocks or frees the jobs of the budgets that have crossed their limit or their allowance, in either direction.
     pub(super) fn enforce_budgets(&mut self) {
         let has_changes = !self.changed_scopes.is_empty() || !self.touched.is_empty();
+        let index = self.state.index;
         let has_allowances = self.state.has(Feature::BoundedOverruns);
-        let fresh = Allowance {
-            since_index: self.state.index,
+        let fresh = has_allowances.then_some(Allowance {
+            since_index: index,
             since_ms: self.state.time_ms,
             ..Allowance::default()
-        };
+        });
 
         let mut crossed = Vec::new();
         while let Some(scope) = self.changed_scopes.pop_first() {
-            for budget in self.state.budgets.of_mut(&scope) {
-                let crossed_limit = note_limit(budget, self.state.index);
-                let crossed_allowance = has_allowances && note_allowance(budget, fresh);
-                if crossed_limit || crossed_allowance {
-                    crossed.push(scope.clone());
-                }
+            if self.state.budgets.note_crossings(&scope, index, fresh) {
+                crossed.push(scope);
             }
         }
 
@@ -235,33 +183,6 @@ impl Transition<'_> {
             self.ask_to_yield(id, ordinals, &requeue);
         }
     }
-}
-
-/// Notes whether a budget has reached its limit with the entry at `index`, and returns whether that has changed.
-fn note_limit(budget: &mut Budget, index: u64) -> bool {
-    let was_spent = budget.spent_index.is_some();
-    let is_spent = budget.spent_nanos >= budget.limit_nanos;
-    if is_spent == was_spent {
-        return false;
-    }
-
-    budget.spent_index = is_spent.then_some(index);
-    true
-}
-
-/// Gives a spent budget the `fresh` allowance unless it has one, and notes whether that is used up. Returns whether this
-/// changes which jobs may start.
-fn note_allowance(budget: &mut Budget, fresh: Allowance) -> bool {
-    if budget.spent_index.is_none() {
-        return budget.allowance.take().is_some();
-    }
-
-    let was_used_up = budget.allowance.map(|allowance| allowance.is_used_up);
-    let most_nanos = allowance_nanos(budget);
-    let allowance = budget.allowance.get_or_insert(fresh);
-    allowance.is_used_up = allowance.spent_nanos >= most_nanos;
-
-    was_used_up != Some(allowance.is_used_up)
 }
 
 fn is_leased_and_not_stopping(record: &Record) -> bool {

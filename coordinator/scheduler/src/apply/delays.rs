@@ -36,7 +36,7 @@ impl State {
         let earliest = self.delays.get_min();
         let has_due_job = earliest.is_some_and(|(not_before_ms, _)| *not_before_ms <= wall_ms);
 
-        has_due_job || self.outdated_budgets(wall_ms).next().is_some()
+        has_due_job || self.budgets.outdated(wall_ms).next().is_some()
     }
 }
 

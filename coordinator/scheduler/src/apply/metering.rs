@@ -346,9 +346,8 @@ impl Transition<'_> {
     }
 
     fn spend(&mut self, scope: Scope, nanos: u64) {
-        for budget in self.state.budgets.of_mut(&scope) {
-            budget.spent_nanos = budget.spent_nanos.saturating_add(nanos);
-            self.changed_scopes.insert(scope.clone());
+        if self.state.budgets.spend(&scope, nanos) {
+            self.changed_scopes.insert(scope);
         }
     }
 }

@@ -2,15 +2,15 @@
 
 mod allowance;
 mod period;
+mod table;
 mod view;
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
 pub(crate) use proto::internal::state_header::{Allowance, Budget};
 
 use self::allowance::Applicant;
-pub(crate) use self::{allowance::allowance_nanos, period::period_end_ms};
+pub(crate) use self::table::Budgets;
 use crate::{
     State,
     job::{Job, JobSettings, Readiness},
@@ -40,66 +40,6 @@ impl Scope {
             Self::Queue(settings.queue.clone()),
             Self::Owner(settings.owner.clone()),
         ]
-    }
-}
-
-/// The budgets of each scope that has any.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Budgets(OrdMap<Scope, Vec<Budget>>);
-
-impl Budgets {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = &Budget> {
-        self.0.values().flatten()
-    }
-
-    /// Whether any budget is spent, under rules that bound its overrun.
-    pub fn have_allowance(&self) -> bool {
-        self.iter().any(|budget| budget.allowance.is_some())
-    }
-
-    pub fn get(&self, name: &str) -> Option<&Budget> {
-        self.iter().find(|budget| budget.name == name)
-    }
-
-    pub fn of(&self, scope: &Scope) -> &[Budget] {
-        self.0.get(scope).map_or(&[], Vec::as_slice)
-    }
-
-    pub fn of_mut(&mut self, scope: &Scope) -> &mut [Budget] {
-        self.0
-            .get_mut(scope)
-            .map(Vec::as_mut_slice)
-            .unwrap_or_default()
-    }
-
-    /// The budgets that limit an owner's jobs in a queue.
-    pub fn covering(&self, owner: Arc<str>, queue: Arc<str>) -> impl Iterator<Item = &Budget> {
-        [Scope::Grid, Scope::Queue(queue), Scope::Owner(owner)]
-            .into_iter()
-            .flat_map(|scope| self.of(&scope))
-    }
-
-    /// Adds a budget, or replaces the one with its scope and name.
-    pub fn put(&mut self, budget: Budget) {
-        let budgets = self.0.entry(Scope::of(&budget)).or_default();
-        match budgets.binary_search_by(|other| other.name.cmp(&budget.name)) {
-            Ok(position) => budgets[position] = budget,
-            Err(position) => budgets.insert(position, budget),
-        }
-    }
-
-    pub fn remove(&mut self, name: &str) -> Option<Budget> {
-        let scope = Scope::of(self.get(name)?);
-        let budgets = self.0.get_mut(&scope)?;
-        let removed = budgets.remove(budgets.iter().position(|budget| budget.name == name)?);
-        if budgets.is_empty() {
-            self.0.remove(&scope);
-        }
-        Some(removed)
     }
 }
 

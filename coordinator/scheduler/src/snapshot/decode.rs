@@ -235,10 +235,7 @@ impl Reader {
             .into_iter()
             .map(GangReservation::decode)
             .collect();
-        header
-            .budgets
-            .into_iter()
-            .for_each(|budget| state.budgets.put(budget));
+        state.budgets = header.budgets.into_iter().collect();
         state.meter = header.meter.unwrap_or_default();
         state.last_legacy_job = header.last_legacy_job;
         state.next_machine = header.machines.saturating_add(1);

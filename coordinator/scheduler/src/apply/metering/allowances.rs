@@ -30,34 +30,25 @@ impl Transition<'_> {
     }
 
     fn charge_attempt_in_scope(&mut self, scope: Scope, cost: &AttemptCost) {
-        for budget in self.state.budgets.of_mut(&scope) {
-            if let Some(allowance) = &mut budget.allowance
-                && cost.granted_index > allowance.since_index
-            {
-                allowance.spent_nanos = allowance.spent_nanos.saturating_add(cost.nanos);
-                self.changed_scopes.insert(scope.clone());
-            }
+        let budgets = &mut self.state.budgets;
+        if budgets.charge_allowances(&scope, cost.granted_index, cost.nanos) {
+            self.changed_scopes.insert(scope);
         }
     }
 
     /// Charges the grid's allowances for the unused part of the machines that they keep. Tiny tasks could otherwise keep
     /// large machines for almost nothing. The caller has charged the budgets themselves.
     pub(super) fn charge_machines_to_allowances(&mut self, span_ms: Range<u64>) {
-        let budgets = self.state.budgets.of(&Scope::Grid).iter();
-        let prices: Vec<u64> = budgets
-            .map(|budget| match &budget.allowance {
+        let mut amounts_nanos = Vec::new();
+        for budget in self.state.budgets.of(&Scope::Grid) {
+            let price = match &budget.allowance {
                 Some(allowance) => self.state.price_of_unused_capacity(allowance),
                 None => 0,
-            })
-            .collect();
-
-        let budgets = self.state.budgets.of_mut(&Scope::Grid);
-        for (budget, price) in budgets.iter_mut().zip(prices) {
-            if let Some(allowance) = &mut budget.allowance {
-                let nanos = cost_nanos(price, WHOLE, span_ms.clone());
-                allowance.spent_nanos = allowance.spent_nanos.saturating_add(nanos);
-            }
+            };
+            amounts_nanos.push(cost_nanos(price, WHOLE, span_ms.clone()));
         }
+
+        self.state.budgets.charge_grid_allowances(&amounts_nanos);
     }
 }
 
