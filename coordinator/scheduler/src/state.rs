@@ -11,7 +11,7 @@ pub(crate) mod rejection;
 
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet, Vector};
+use imbl::{OrdMap, OrdSet};
 use proto::internal::{Command, Entry, command, state_header::Meter};
 
 use self::indexes::Indexes;
@@ -20,7 +20,7 @@ use crate::{
     apply::Transition,
     job::Jobs,
     limits,
-    resources::{licenses::Licenses, pools::Pool, session::Session},
+    resources::{licenses::Licenses, pools::Pool, session::Sessions},
     retention::{history::History, outbox::Outboxes},
     rules::OLDEST_RULES,
     sharing::{
@@ -48,10 +48,7 @@ pub struct State {
     /// The marks, oldest first, at most [`limits::MARKS`].
     pub(crate) marks: Vec<(u64, [u8; 32])>,
     pub(crate) jobs: Jobs,
-    /// The live sessions, by id.
-    pub(crate) sessions: OrdMap<u64, Session>,
-    /// The worker of every session there ever was; that of session 1 comes first.
-    pub(crate) session_workers: Vector<Arc<str>>,
+    pub(crate) sessions: Sessions,
     pub(crate) queues: OrdMap<Arc<str>, Queue>,
     /// The half-life of fair-share usage, in log time.
     pub(crate) half_life_ms: u64,
@@ -95,8 +92,7 @@ impl State {
             chain: [0; 32],
             marks: Vec::new(),
             jobs: Jobs::default(),
-            sessions: OrdMap::new(),
-            session_workers: Vector::new(),
+            sessions: Sessions::default(),
             queues: OrdMap::unit(queue::DEFAULT.into(), Queue::new()),
             half_life_ms: limits::HALF_LIFE_MS,
             licenses: Licenses::default(),
@@ -214,7 +210,7 @@ impl State {
     pub fn next_timer_ms(&self) -> Option<u64> {
         let backoff = self.indexes.timers.get_min().map(|(due, _, _)| *due);
         let deadline = self.indexes.deadlines.get_min().map(|(due, _, _)| *due);
-        let review = self.indexes.quarantines.get_min().map(|(due, _)| *due);
+        let review = self.sessions.next_review_ms();
         [
             backoff,
             deadline,

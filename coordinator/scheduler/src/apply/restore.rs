@@ -3,8 +3,6 @@
 //! The old grid may have continued past the last known entry, and its tasks may still run. So all of its sessions end,
 //! and no id that it may have assigned is assigned again.
 
-use std::sync::Arc;
-
 use proto::v1::Cause;
 
 use super::Transition;
@@ -47,7 +45,7 @@ impl State {
     pub fn given(&self) -> HighestIds {
         HighestIds {
             jobs: self.jobs.len(),
-            sessions: self.session_workers.len() as u64,
+            sessions: self.sessions.last_id(),
         }
     }
 
@@ -130,9 +128,7 @@ impl State {
         let last = self.given().sessions;
         let known = highest_assigned.saturating_sub(last).min(MAX_SESSIONS);
 
-        let nobody: Arc<str> = "".into();
-        let skipped = std::iter::repeat_n(nobody, (known + SESSIONS) as usize);
-        self.session_workers.extend(skipped);
+        self.sessions.skip_ids(known + SESSIONS);
     }
 }
 
@@ -144,7 +140,7 @@ impl Transition<'_> {
             self.settle();
         }
 
-        let sessions: Vec<u64> = self.state.sessions.keys().copied().collect();
+        let sessions: Vec<u64> = self.state.sessions.iter().map(|(id, _)| *id).collect();
         for session in sessions {
             let end = SessionEnd::Expired("the grid was lost, and began anew".to_owned());
             self.end_session(session, end);

@@ -54,7 +54,7 @@ impl State {
     /// Refuses a new worker if the grid has as many as it may. A worker that replaces its own session adds none.
     fn admit_another_session(&self, worker: &str) -> Result<(), Rejection> {
         let count = self.sessions.len();
-        if count < limits::SESSIONS || self.indexes.workers.contains_key(worker) {
+        if count < limits::SESSIONS || self.sessions.has_worker(worker) {
             return Ok(());
         }
 
@@ -119,8 +119,7 @@ impl State {
 
     /// The session that lives under a worker's name, and the machine that it belongs to, where that is known.
     pub fn session_of(&self, worker: &str) -> Option<(u64, Option<&Machine>)> {
-        let id = *self.indexes.workers.get(worker)?;
-        let session = self.sessions.get(&id)?;
+        let (id, session) = self.sessions.of_worker(worker)?;
         Some((id, session.descriptor.machine.as_ref()))
     }
 
@@ -132,7 +131,12 @@ impl State {
 
     /// The number of the next session.
     pub(crate) fn next_session(&self) -> u64 {
-        self.session_workers.len() as u64 + 1
+        self.sessions.last_id() + 1
+    }
+
+    /// The session of a worker that is known to have one.
+    fn live_session_id(&self, worker: &str) -> u64 {
+        self.sessions.id_of(worker).expect("it was looked up")
     }
 
     /// A session that is known to live.
@@ -142,7 +146,7 @@ impl State {
 
     /// Refuses a command for a session that has ended or never existed.
     pub(crate) fn admit_for_session(&self, session: u64) -> Result<(), Rejection> {
-        if self.sessions.contains_key(&session) {
+        if self.sessions.is_live(session) {
             return Ok(());
         }
 
@@ -161,8 +165,7 @@ impl State {
     }
 
     pub(crate) fn admit_cordon(&self, set: &SetCordon) -> Result<(), Rejection> {
-        let id = self.indexes.workers.get(set.worker.as_str());
-        let Some(session) = id.and_then(|id| self.sessions.get(id)) else {
+        let Some((_, session)) = self.sessions.of_worker(&set.worker) else {
             return Err(worker_not_found(&set.worker));
         };
 
@@ -176,7 +179,7 @@ impl State {
 
     pub(crate) fn admit_drain(&self, drain: &DrainWorker) -> Result<(), Rejection> {
         let worker = drain.worker.as_str();
-        let Some(&current) = self.indexes.workers.get(worker) else {
+        let Some(current) = self.sessions.id_of(worker) else {
             return Err(worker_not_found(worker));
         };
 
@@ -263,7 +266,7 @@ impl Transition<'_> {
     /// Opens a session for a worker, and ends any that lives under the same name.
     pub fn open_session(&mut self, open: &OpenSession) -> Outcome {
         let id = self.state.next_session();
-        if let Some(&old) = self.state.indexes.workers.get(open.worker.as_str()) {
+        if let Some(old) = self.state.sessions.id_of(&open.worker) {
             self.end_session(old, SessionEnd::Replaced(id));
         }
 
@@ -272,7 +275,6 @@ impl Transition<'_> {
             ..WorkerDescriptor::of(open, self.state.wall_ms)
         };
         let descriptor = self.state.with_pool_labels(declared);
-        let worker = descriptor.worker.clone();
 
         // The worker of a retired machine may join again, but gets no tasks.
         let is_retired = self.state.join_machine(&descriptor);
@@ -290,9 +292,7 @@ impl Transition<'_> {
             holds: SessionHoldings::default(),
         };
 
-        self.state.sessions.insert(id, session);
-        self.state.session_workers.push_back(worker.clone());
-        self.state.indexes.workers.insert(worker, id);
+        self.state.sessions.open(session);
 
         self.events.push(Event::SessionOpened {
             session: id,
@@ -309,14 +309,11 @@ impl Transition<'_> {
 
     /// Ends a session, if it lives. Its attempts are lost, and its publications wait for another session.
     pub(super) fn end_session(&mut self, id: u64, reason: SessionEnd) {
-        let Some(session) = self.state.sessions.remove(&id) else {
+        let Some(session) = self.state.sessions.end(id) else {
             return;
         };
-        let worker = &session.descriptor.worker;
-        self.state.indexes.workers.remove(worker);
-        let review = (session.health.evidence.review_ms, id);
-        self.state.indexes.quarantines.remove(&review);
 
+        let worker = &session.descriptor.worker;
         let detail = format!("worker `{worker}`: {reason}");
         self.events.push(Event::SessionEnded {
             session: id,
@@ -413,17 +410,16 @@ impl Transition<'_> {
 
     /// Cordons a worker, or lifts both its cordon and its quarantine. A worker that is cordoned already keeps its reason.
     pub fn set_cordon(&mut self, set: &SetCordon) -> Outcome {
-        let id = self.state.indexes.workers[set.worker.as_str()];
+        let id = self.state.live_session_id(&set.worker);
         let session = self.state.live_session_mut(id);
 
         if set.cordoned {
             let reason = cut(&set.reason, limits::REASON_BYTES);
             session.cordoned.get_or_insert_with(|| reason.into());
         } else {
-            let review = (session.health.evidence.review_ms, id);
             session.cordoned = None;
             session.health = Health::default();
-            self.state.indexes.quarantines.remove(&review);
+            self.state.sessions.cancel_review(id);
         }
 
         self.announce_session_change(id);
@@ -432,7 +428,7 @@ impl Transition<'_> {
 
     /// Gives a worker no more tasks. If its machine is going away, the multi-node jobs on it are stopped at once.
     pub fn drain(&mut self, drain: &DrainWorker) -> Outcome {
-        let id = self.state.indexes.workers[drain.worker.as_str()];
+        let id = self.state.live_session_id(&drain.worker);
         let session = self.state.live_session_mut(id);
         let reason = cut(&drain.reason, limits::REASON_BYTES);
 

@@ -47,13 +47,13 @@ impl State {
     /// The names of up to `most` workers that once had a session and have none now, apart from those named like a pool's machine.
     pub fn absent_worker_names(&self, most: usize) -> BTreeSet<Arc<str>> {
         let mut names = BTreeSet::new();
-        for name in self.session_workers.iter().rev().take(SEARCHED_SESSIONS) {
+        for name in self.sessions.worker_names().rev().take(SEARCHED_SESSIONS) {
             if names.len() == most {
                 break;
             }
 
             // The sessions that a restore has skipped have no name.
-            let is_absent = !name.is_empty() && !self.indexes.workers.contains_key(name);
+            let is_absent = !name.is_empty() && !self.sessions.has_worker(name);
             if is_absent && !self.is_name_of_machine(name) {
                 names.insert(Arc::clone(name));
             }
@@ -89,7 +89,7 @@ impl State {
         let absent = absent?
             .iter()
             .map(|worker| &*worker.0)
-            .filter(|worker| !self.indexes.workers.contains_key(&worker.worker));
+            .filter(|worker| !self.sessions.has_worker(&worker.worker));
         let present = self.sessions.values().map(|session| &*session.descriptor);
         let repaired = Vec::from_iter(present.chain(absent).map(WorkerDescriptor::repaired));
         let workers: Vec<&WorkerDescriptor> = repaired.iter().map(|worker| &**worker).collect();

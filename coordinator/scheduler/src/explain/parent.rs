@@ -41,7 +41,7 @@ impl State {
         }
         let none = Shape::default();
         let mut large_enough = false;
-        for (number, session) in &self.sessions {
+        for (number, session) in self.sessions.iter() {
             if !session.in_service() || requirements.unmet(&session.descriptor).is_some() {
                 continue;
             }

@@ -163,7 +163,7 @@ impl State {
         let mut faulty: (u32, String) = Default::default();
         let mut awaited: (u32, u64) = Default::default();
         let kept_rooms = LazyCell::new(|| self.kept_rooms());
-        for (number, session) in &self.sessions {
+        for (number, session) in self.sessions.iter() {
             match self.obstacle(
                 id,
                 session,

@@ -406,10 +406,7 @@ pub(crate) fn pool_of(machine: &str) -> Option<&str> {
 impl State {
     /// The session of a machine's worker, if it lives and is still on that machine.
     pub(crate) fn session_on(&self, name: &str, machine: &Machine) -> Option<u64> {
-        let id = *self.indexes.workers.get(machine.worker.as_ref()?)?;
-        self.sessions
-            .get(&id)
-            .filter(|session| machine.has(name, &session.descriptor))
-            .map(|_| id)
+        let (id, session) = self.sessions.of_worker(machine.worker.as_deref()?)?;
+        machine.has(name, &session.descriptor).then_some(id)
     }
 }

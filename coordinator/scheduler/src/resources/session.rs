@@ -4,12 +4,15 @@
 //! same name. While it lives it may hold leases and publications; with its end all its leases are lost. A crash
 //! of a coordinator changes nothing of it.
 
+mod table;
+
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use imbl::OrdSet;
 use proto::{internal::OpenSession, v1::Machine};
 
+pub(crate) use self::table::Sessions;
 use crate::{resources::shape::Shape, sharing::preemption::Claim};
 
 #[derive(Debug, Clone)]
@@ -53,7 +56,7 @@ pub(crate) struct Health {
     pub evidence: Evidence,
 }
 
-/// The evidence against a worker since its last success, and the times of its quarantine.
+/// The evidence against a worker since its last success, and the expiry of its quarantine.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Evidence {
     /// Distinct owners whose tasks failed on the worker.
@@ -65,8 +68,6 @@ pub(crate) struct Evidence {
     pub quarantines: u32,
     /// Log time at which the quarantine expires; 0 without one.
     pub until_ms: u64,
-    /// Log time at which a tick looks at the quarantine next; 0 without one.
-    pub review_ms: u64,
 }
 
 /// Evidence that comes from the tasks of one owner, who could have staged it.

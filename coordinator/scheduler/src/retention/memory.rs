@@ -64,7 +64,7 @@ impl State {
             + self.definitions.inactive_bytes
             + self.blobs.stored.len() as u64 * BLOB_BYTES
             + self.history.segments.len() as u64 * SEGMENT_BYTES
-            + self.session_workers.len() as u64 * SESSION_BYTES
+            + self.sessions.last_id() * SESSION_BYTES
             + self.outboxes.bytes();
         Memory {
             used_bytes: all.used_bytes() + self.indexes.ledger.ended_bytes + tables,

@@ -27,7 +27,7 @@ use crate::{
         licenses::{License, Licenses},
         pools,
         requirements::Requirements,
-        session::{Evidence, Health, Row, Session, SessionHoldings, WorkerDescriptor},
+        session::{Evidence, Health, Row, Session, SessionHoldings, Sessions, WorkerDescriptor},
         shape::Shape,
     },
     retention::owners::{Holdings, ONE_STREAM},
@@ -252,7 +252,7 @@ impl Reader {
 
     fn sessions(&mut self, sessions: StateSessions) -> Result<(), SnapshotError> {
         for worker in sessions.workers {
-            self.state.session_workers.push_back(worker.into());
+            self.state.sessions.restore_worker_name(worker.into());
         }
         for session in sessions.sessions {
             let state_sessions::Session {
@@ -261,10 +261,7 @@ impl Reader {
                 draining,
                 ..
             } = &session;
-            let position = usize::try_from(*id).ok().and_then(|id| id.checked_sub(1));
-            let worker = position
-                .and_then(|position| self.state.session_workers.get(position))
-                .cloned();
+            let worker = self.state.sessions.worker_name(*id);
             let worker = worker.ok_or(SnapshotError("a session without a worker"))?;
             let descriptor = WorkerDescriptor {
                 worker: worker.clone(),
@@ -306,14 +303,10 @@ impl Reader {
                 claims: session.claims.iter().map(Into::into).collect(),
                 holds: SessionHoldings::default(),
             };
-            if read.health.evidence.review_ms > 0 {
-                self.state
-                    .indexes
-                    .quarantines
-                    .insert((read.health.evidence.review_ms, *id));
-            }
-            self.state.indexes.workers.insert(worker, *id);
-            self.state.sessions.insert(*id, read);
+
+            let review_ms = session.evidence.as_ref().map(|stored| stored.review_ms);
+            let review_ms = review_ms.filter(|due_ms| *due_ms > 0);
+            self.state.sessions.restore(*id, read, review_ms);
         }
         Ok(())
     }
@@ -561,7 +554,7 @@ fn hold(
     record: &Record,
     job: &Job,
     queue: &mut Queue,
-    sessions: &mut OrdMap<u64, Session>,
+    sessions: &mut Sessions,
     licenses: &mut Licenses,
 ) -> Result<(), SnapshotError> {
     match &record.phase {

@@ -134,8 +134,8 @@ impl State {
 
     fn session_pieces(&self) -> impl Iterator<Item = Piece> + '_ {
         let workers: Vec<String> = self
-            .session_workers
-            .iter()
+            .sessions
+            .worker_names()
             .map(ToString::to_string)
             .collect();
         let sessions: Vec<state_sessions::Session> = self
@@ -163,7 +163,7 @@ impl State {
                 gpu_fault: session.descriptor.gpu_fault.as_deref().map(str::to_owned),
                 rival: session.rival.as_deref().map(str::to_owned),
                 failed_row: row_of(&session.health.failed_row),
-                evidence: session.health.evidence.encode(),
+                evidence: session.health.evidence.encode(self.sessions.review_ms(*id)),
                 claims: session.claims.iter().map(Into::into).collect(),
             })
             .collect();

@@ -6,8 +6,10 @@ use crate::resources::session::{Evidence, Suspicion};
 
 impl Evidence {
     /// `None` if there is no evidence, so that a state under older rules is encoded as older releases encode it.
-    pub(super) fn encode(&self) -> Option<state_sessions::Evidence> {
-        (*self != Self::default()).then(|| state_sessions::Evidence {
+    pub(super) fn encode(&self, review_ms: Option<u64>) -> Option<state_sessions::Evidence> {
+        let is_stored = *self != Self::default() || review_ms.is_some();
+
+        is_stored.then(|| state_sessions::Evidence {
             failed_owners: self.failed_owners.iter().map(ToString::to_string).collect(),
             staged_elsewhere: self.staged_elsewhere,
             suspicion: self
@@ -20,7 +22,7 @@ impl Evidence {
                 }),
             quarantines: self.quarantines,
             until_ms: self.until_ms,
-            review_ms: self.review_ms,
+            review_ms: review_ms.unwrap_or(0),
         })
     }
 
@@ -39,7 +41,6 @@ impl Evidence {
             }),
             quarantines: stored.quarantines,
             until_ms: stored.until_ms,
-            review_ms: stored.review_ms,
         }
     }
 }

@@ -34,7 +34,7 @@ pub struct Violation {
 }
 
 /// Fails with a violation unless the two are equal.
-fn equal<T: PartialEq + std::fmt::Debug>(
+pub(crate) fn equal<T: PartialEq + std::fmt::Debug>(
     invariant: &'static str,
     found: &T,
     expected: &T,
@@ -360,7 +360,7 @@ impl State {
     }
 
     fn check_sessions(&self, census: &RecomputedTotals) -> Result<(), Violation> {
-        for (id, session) in &self.sessions {
+        for (id, session) in self.sessions.iter() {
             let expected = census.sessions.get(id).cloned().unwrap_or_default();
             equal(
                 "a session's holdings agree with the records",
@@ -378,21 +378,13 @@ impl State {
                 session.holds.ahead.len() <= limits::AHEAD,
                 || format!("session {id}"),
             )?;
-            equal(
-                "a worker's name leads to its session",
-                &self.indexes.workers.get(&session.descriptor.worker),
-                &Some(id),
-            )?;
         }
-        equal(
-            "each live session has a worker",
-            &self.indexes.workers.len(),
-            &self.sessions.len(),
-        )?;
+        self.sessions.check()?;
+
         let dead = census
             .sessions
             .keys()
-            .find(|id| !self.sessions.contains_key(*id));
+            .find(|id| !self.sessions.is_live(**id));
         holds("no lease outlives its session", dead.is_none(), || {
             format!("session {dead:?}")
         })
@@ -424,16 +416,6 @@ impl State {
             "timers agree with back-offs",
             &indexes.timers.iter().copied().collect(),
             &census.timers,
-        )?;
-        let reviews = self
-            .sessions
-            .iter()
-            .map(|(id, session)| (session.health.evidence.review_ms, *id));
-        let reviews: BTreeSet<_> = reviews.filter(|(due, _)| *due > 0).collect();
-        equal(
-            "reviews agree with quarantines",
-            &indexes.quarantines.iter().copied().collect(),
-            &reviews,
         )?;
         equal(
             "deadlines agree with time limits",

@@ -28,8 +28,6 @@ pub(crate) struct Indexes {
     pub timers: OrdSet<(u64, u64, u32)>,
     /// Log time at which a time limit is over: time, job, which of its deadlines.
     pub deadlines: OrdSet<(u64, u64, u8)>,
-    /// Log time at which a quarantine is reviewed or expires: time, session.
-    pub quarantines: OrdSet<(u64, u64)>,
     /// Job, and a job that waits for it.
     pub dependents: OrdSet<(u64, u64)>,
     /// The pairs of `dependents` whose second job has not ended.
@@ -44,8 +42,6 @@ pub(crate) struct Indexes {
     pub open: OrdMap<Arc<str>, ReadyQueue>,
     /// Newest job of each owner. Entries of removed jobs can't be derived, and are in the header of a snapshot.
     pub newest: OrdMap<Arc<str>, u64>,
-    /// The live session of each worker name.
-    pub workers: OrdMap<Arc<str>, u64>,
     /// All settings in use, so that equal ones are shared.
     pub settings: OrdSet<Arc<JobSettings>>,
     /// All requirements in use, so that equal ones are shared.

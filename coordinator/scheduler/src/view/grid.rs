@@ -1,6 +1,6 @@
 //! Queues, workers, sessions and blobs, as the rest of the grid sees them.
 
-use std::{ops::Bound, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::v1::{self, AttemptKey, Manifest, WorkerState};
@@ -176,24 +176,16 @@ impl State {
 
     /// One worker.
     pub fn worker(&self, name: &str) -> Option<v1::Worker> {
-        let id = *self.indexes.workers.get(name)?;
-        self.sessions
-            .get(&id)
-            .map(|session| worker_view(id, session))
+        let (id, session) = self.sessions.of_worker(name)?;
+        Some(worker_view(id, session))
     }
 
     /// At most `most` workers whose names sort after `behind`, by name.
     pub fn workers(&self, behind: &str, most: usize) -> Vec<v1::Worker> {
-        let workers = self
-            .indexes
-            .workers
-            .range::<_, str>((Bound::Excluded(behind), Bound::Unbounded));
-        let session = |(_, id): (&Arc<str>, &u64)| {
-            self.sessions
-                .get(id)
-                .map(|session| worker_view(*id, session))
-        };
-        workers.filter_map(session).take(most).collect()
+        let sessions = self.sessions.named_after(behind).take(most);
+        sessions
+            .map(|(id, session)| worker_view(id, session))
+            .collect()
     }
 
     /// All sessions that live, by number.
@@ -307,12 +299,8 @@ impl State {
 
     /// The jobs of which a worker's session holds attempts or publications, by number.
     pub fn jobs_held_by(&self, worker: &str) -> Vec<u64> {
-        let session = self
-            .indexes
-            .workers
-            .get(worker)
-            .and_then(|id| self.sessions.get(id));
-        let held = session.into_iter().flat_map(|session| {
+        let session = self.sessions.of_worker(worker);
+        let held = session.into_iter().flat_map(|(_, session)| {
             session
                 .holds
                 .leases
@@ -333,14 +321,14 @@ impl State {
 
     /// The owner of the job of an attempt, if the worker of that name holds its lease now.
     pub fn owner_leased_to(&self, worker: &str, key: &AttemptKey) -> Option<&str> {
-        let session = self.indexes.workers.get(worker)?;
+        let session = self.sessions.id_of(worker)?;
         let job = self.jobs.get(key.job_id)?;
         let lease = job
             .records
             .get(&key.ordinal)
             .filter(|record| record.attempt == key.attempt)?
             .lease()?;
-        (lease.session == *session).then_some(&*job.settings.owner)
+        (lease.session == session).then_some(&*job.settings.owner)
     }
 
     /// A blob, by its BLAKE3.

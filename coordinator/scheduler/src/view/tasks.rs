@@ -171,11 +171,8 @@ impl State {
 
     /// The worker's name for a live or ended session; empty if the session is unknown.
     pub(crate) fn worker_of(&self, session: u64) -> String {
-        let position = usize::try_from(session)
-            .ok()
-            .and_then(|session| session.checked_sub(1));
-        position
-            .and_then(|position| self.session_workers.get(position))
+        self.sessions
+            .worker_name(session)
             .map(ToString::to_string)
             .unwrap_or_default()
     }

@@ -216,7 +216,7 @@ impl State {
     fn issue_unused_machine_name(&mut self, pool: &str) -> Arc<str> {
         loop {
             let name = self.issue_machine_name(pool);
-            if !self.indexes.workers.contains_key(&name) {
+            if !self.sessions.has_worker(&name) {
                 return name;
             }
         }
@@ -242,8 +242,7 @@ impl State {
         let pool = &mut self.pools[&*named.pool];
         pool.machines[name].worker = Some(worker.into());
 
-        if let Some(id) = self.indexes.workers.get(worker)
-            && let Some(session) = self.sessions.get(id)
+        if let Some((_, session)) = self.sessions.of_worker(worker)
             && session.descriptor.pool == named.pool
         {
             pool.learn(name, &session.descriptor, self.time_ms, self.rules);

@@ -75,7 +75,6 @@ impl Health {
     fn suspend_quarantine(&mut self) {
         self.quarantined = None;
         self.evidence.until_ms = 0;
-        self.evidence.review_ms = 0;
     }
 }
 
@@ -162,10 +161,8 @@ impl Transition<'_> {
     pub(crate) fn review_quarantines(&mut self, most: u32) -> u32 {
         let mut count = 0;
         while count < most
-            && let Some(&(due_ms, id)) = self.state.indexes.quarantines.get_min()
-            && due_ms <= self.state.time_ms
+            && let Some(id) = self.state.sessions.take_due_review(self.state.time_ms)
         {
-            self.state.indexes.quarantines.remove(&(due_ms, id));
             self.review_quarantine(id);
             count += 1;
         }
@@ -257,8 +254,7 @@ impl State {
             None => evidence.until_ms,
         };
 
-        evidence.review_ms = review_ms;
-        self.indexes.quarantines.insert((review_ms, id));
+        self.sessions.schedule_review(id, review_ms);
     }
 
     fn evidence_mut(&mut self, id: u64) -> &mut Evidence {
@@ -278,7 +274,7 @@ impl State {
     /// Whether the cap allows one more quarantine, and another worker still takes tasks.
     fn may_quarantine(&self, id: u64) -> bool {
         let most = (self.sessions.len() / limits::QUARANTINE_ONE_IN).max(1);
-        if self.indexes.quarantines.len() >= most {
+        if self.sessions.review_count() >= most {
             return false;
         }
 

@@ -70,7 +70,7 @@ impl<'s> Planner<'s> {
 
     fn claims_by_job(&self) -> BTreeMap<u64, Vec<SessionClaim>> {
         let mut by_job: BTreeMap<u64, Vec<SessionClaim>> = BTreeMap::new();
-        for (&id, session) in &self.state.sessions {
+        for (&id, session) in self.state.sessions.iter() {
             for &claim in &session.claims {
                 by_job
                     .entry(claim.job)

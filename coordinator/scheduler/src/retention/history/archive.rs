@@ -257,7 +257,7 @@ impl State {
     pub(crate) fn holding_only(&self, id: u64, job: Arc<Job>) -> Self {
         Self {
             // The job's attempts name their workers by session id; this table only grows, so it covers them.
-            session_workers: self.session_workers.clone(),
+            sessions: self.sessions.with_names_only(),
             // The pools know the currency of the job's cost.
             pools: self.pools.clone(),
             jobs: Jobs::alone(id, job),

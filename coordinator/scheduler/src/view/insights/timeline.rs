@@ -70,7 +70,7 @@ impl State {
         let start_ms = query.start_ms.map(clamp);
         let end_ms = query.end_ms.map(clamp);
         let sessions_of = |worker: &str| {
-            let sessions = self.session_workers.iter().zip(1..);
+            let sessions = self.sessions.worker_names().zip(1..);
             sessions
                 .filter(|(name, _)| ***name == *worker)
                 .map(|(_, session)| session)
