@@ -85,18 +85,8 @@ impl Transition<'_> {
 
         // The session is absent while it is itself being ended.
         if let Some(session) = sessions.get_mut(&session_id) {
-            let holds = &mut session.holds;
-            holds.leases.remove(&(key.job_id, key.ordinal));
-            if lease.has_exited {
-                holds.exited.remove(&(key.job_id, key.ordinal));
-            }
-            if lease.ahead {
-                holds
-                    .ahead
-                    .remove(&(lease.granted_index, key.job_id, key.ordinal));
-            } else {
-                holds.used.subtract(&shape);
-            }
+            let task = (key.job_id, key.ordinal);
+            session.holds.remove_lease(task, &lease, &shape);
         }
 
         self.state
@@ -249,7 +239,7 @@ impl State {
     fn begin_publication(&mut self, key: &AttemptKey, mut fact: EndedAttempt, manifest: Bytes) {
         let task = (key.job_id, key.ordinal);
         let assigned = if let Some(session) = self.sessions.get_mut(&fact.session) {
-            session.holds.publications.insert(task);
+            session.holds.add_publication(task);
             Some((fact.session, self.index))
         } else {
             self.indexes.orphans.insert(task);

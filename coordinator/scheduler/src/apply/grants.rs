@@ -249,7 +249,7 @@ impl<'a> Granting<'a> {
             && self.requirements.licenses.is_empty()
             // The capacity that is freed next belongs to the claimants.
             && self.session.claims.is_empty()
-            && self.session.holds.ahead.len() < limits::AHEAD
+            && self.session.holds.ahead().len() < limits::AHEAD
     }
 
     fn new_lease(&self, shape: &Shape, ahead: bool) -> Lease {
@@ -278,11 +278,11 @@ impl<'a> Granting<'a> {
         self.queue.count(owner, |load| load.lease(shape, ahead));
 
         let holds = &mut self.session.holds;
-        holds.leases.insert((self.job_id, ordinal));
+        let task = (self.job_id, ordinal);
         if ahead {
-            holds.ahead.insert((self.index, self.job_id, ordinal));
+            holds.add_lease_ahead(task, self.index);
         } else {
-            holds.used.add(shape);
+            holds.add_lease(task, shape);
             self.session.use_claim(self.job_id, shape);
         }
     }

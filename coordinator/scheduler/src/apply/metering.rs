@@ -154,7 +154,7 @@ impl State {
                 continue;
             };
 
-            for (id, ordinal) in &session.holds.leases {
+            for (id, ordinal) in session.holds.leases() {
                 let job = self.jobs.get(*id).expect("a lease is of a job");
                 if let Some(lease) = job.records[ordinal].lease()
                     && lease.start_ms.is_some()

@@ -139,7 +139,7 @@ impl State {
         };
 
         Arc::make_mut(publication).assigned = Some((session_id, self.index));
-        session.holds.publications.insert(task);
+        session.holds.add_publication(task);
         self.indexes.orphans.remove(&task);
         true
     }
@@ -162,7 +162,7 @@ impl State {
 
         if let Some(session) = self.sessions.get_mut(&session_id) {
             let task = (key.job_id, key.ordinal);
-            session.holds.publications.remove(&task);
+            session.holds.remove_publication(task);
         }
         Some(Arc::unwrap_or_clone(publication))
     }

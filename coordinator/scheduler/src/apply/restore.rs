@@ -92,7 +92,7 @@ impl State {
     /// The number of leased tasks that may run again.
     fn count_repeatable_leases(&self) -> u64 {
         let sessions = self.sessions.values();
-        let leases = sessions.flat_map(|session| session.holds.leases.iter());
+        let leases = sessions.flat_map(|session| session.holds.leases().iter());
 
         leases
             .filter_map(|(id, _)| self.jobs.get(*id))

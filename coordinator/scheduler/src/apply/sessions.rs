@@ -322,14 +322,14 @@ impl Transition<'_> {
         });
 
         self.lose_session_attempts(id, &session, cut(&detail, limits::DETAIL_BYTES));
-        for (job_id, ordinal) in session.holds.publications {
+        for &(job_id, ordinal) in session.holds.publications() {
             self.state.orphan_publication(job_id, ordinal);
         }
     }
 
     /// Ends every attempt of a session that was removed, with the cause `worker_lost` and this detail.
     fn lose_session_attempts(&mut self, id: u64, session: &Session, detail: &str) {
-        for &(job_id, ordinal) in &session.holds.leases {
+        for &(job_id, ordinal) in session.holds.leases() {
             let job = self.state.jobs.get(job_id).expect("a lease is of a job");
             let key = AttemptKey {
                 job_id,

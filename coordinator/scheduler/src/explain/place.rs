@@ -168,7 +168,7 @@ impl State {
         let leases = self
             .sessions
             .values()
-            .flat_map(|session| session.holds.leases.iter())
+            .flat_map(|session| session.holds.leases().iter())
             .take(MAX_SAMPLED_LEASES);
         let (count, total) = leases
             .filter_map(held)

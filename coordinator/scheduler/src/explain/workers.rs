@@ -171,8 +171,7 @@ impl State {
                 requirements,
             ) {
                 Obstacle::None => {
-                    let is_finishing =
-                        !session.holds.exited.is_empty() || !session.holds.publications.is_empty();
+                    let is_finishing = session.holds.is_finishing();
                     let room = is_finishing.then(|| kept_rooms.get(number)).flatten();
                     match room {
                         Some(room)

@@ -156,7 +156,10 @@ impl<'s> Planner<'s> {
         let Some(session) = self.state.sessions.get(&worker.session) else {
             return false;
         };
-        let mut leases = session.holds.leases.range((job_id, 0)..=(job_id, u32::MAX));
+        let mut leases = session
+            .holds
+            .leases()
+            .range((job_id, 0)..=(job_id, u32::MAX));
         leases.next().is_some()
     }
 }

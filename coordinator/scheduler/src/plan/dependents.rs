@@ -78,7 +78,7 @@ impl<'s> Planner<'s> {
             }
 
             let holds = &self.state.sessions[&worker.session].holds;
-            for &(job_id, ordinal) in holds.exited.iter().chain(&holds.publications) {
+            for &(job_id, ordinal) in holds.exited().iter().chain(holds.publications()) {
                 tasks.extend(self.finishing_task(position, job_id, ordinal));
             }
         }

@@ -97,7 +97,7 @@ impl Hints {
         let Some(resumed) = state.sessions.get(&session) else {
             return;
         };
-        for &(job_id, _) in &resumed.holds.leases {
+        for &(job_id, _) in resumed.holds.leases() {
             self.fill_later(state, session, job_id);
         }
     }
@@ -335,7 +335,7 @@ impl State {
         let job = self.jobs.get(job_id);
         let sessions = self.sessions.get(&session).into_iter();
         let tasks = sessions.flat_map(move |session| {
-            let leases = &session.holds.leases;
+            let leases = session.holds.leases();
             leases.range((job_id, 0)..=(job_id, u32::MAX))
         });
 

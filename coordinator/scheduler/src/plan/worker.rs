@@ -75,11 +75,10 @@ impl<'s> Worker<'s> {
     pub fn of(id: u64, session: &'s Session) -> Self {
         Self {
             free: session.free(),
-            ahead: session.holds.ahead.len(),
+            ahead: session.holds.ahead().len(),
             sated: session.sated,
-            leases: session.holds.leases.len(),
-            is_finishing: !session.holds.exited.is_empty()
-                || !session.holds.publications.is_empty(),
+            leases: session.holds.leases().len(),
+            is_finishing: session.holds.is_finishing(),
             ..Self::new(id, &session.descriptor)
         }
     }

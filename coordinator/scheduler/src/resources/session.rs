@@ -4,15 +4,15 @@
 //! same name. While it lives it may hold leases and publications; with its end all its leases are lost. A crash
 //! of a coordinator changes nothing of it.
 
+mod holdings;
 mod table;
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use imbl::OrdSet;
 use proto::{internal::OpenSession, v1::Machine};
 
-pub(crate) use self::table::Sessions;
+pub(crate) use self::{holdings::SessionHoldings, table::Sessions};
 use crate::{resources::shape::Shape, sharing::preemption::Claim};
 
 #[derive(Debug, Clone)]
@@ -137,24 +137,9 @@ impl WorkerDescriptor {
     }
 }
 
-/// One session's part of the jobs' records, from which it is derived.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct SessionHoldings {
-    /// Capacity that is taken.
-    pub used: Shape,
-    /// Every lease: job, ordinal.
-    pub leases: OrdSet<(u64, u32)>,
-    /// The leases that hold no capacity yet, in the order of their grants: log index, job, ordinal.
-    pub ahead: OrdSet<(u64, u64, u32)>,
-    /// The leases whose process has succeeded, and that hold only scratch space: job, ordinal.
-    pub exited: OrdSet<(u64, u32)>,
-    /// Publications that the session must complete: job, ordinal.
-    pub publications: OrdSet<(u64, u32)>,
-}
-
 impl Session {
     pub fn free(&self) -> Shape {
-        self.descriptor.capacity.less(&self.holds.used)
+        self.descriptor.capacity.less(self.holds.used())
     }
 
     /// Whether the session may be granted tasks.

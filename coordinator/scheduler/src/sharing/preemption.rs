@@ -258,7 +258,7 @@ impl State {
             .values()
             .filter(|session| !session.claims.is_empty());
         claimed
-            .flat_map(|session| session.holds.leases.iter().copied())
+            .flat_map(|session| session.holds.leases().iter().copied())
             .filter(|(job, ordinal)| {
                 let record = self
                     .jobs

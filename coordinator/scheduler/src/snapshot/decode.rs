@@ -563,20 +563,10 @@ fn hold(
                 .get_mut(&lease.session)
                 .ok_or(SnapshotError("a lease without a session"))?;
             let shape = lease.shape(job.settings.shape());
-            if lease.has_exited {
-                session.holds.exited.insert((id, ordinal));
-            } else {
-                licenses.take(&job.settings.requirements.licenses);
-            }
-            session.holds.leases.insert((id, ordinal));
+            session.holds.restore_lease((id, ordinal), lease, &shape);
             queue.count(&job.settings.owner, |load| load.lease(&shape, lease.ahead));
-            if lease.ahead {
-                session
-                    .holds
-                    .ahead
-                    .insert((lease.granted_index, id, ordinal));
-            } else {
-                session.holds.used.add(&shape);
+            if !lease.has_exited {
+                licenses.take(&job.settings.requirements.licenses);
             }
         }
         Phase::Publishing(publication) => {
@@ -584,7 +574,7 @@ fn hold(
                 let session = sessions
                     .get_mut(&session)
                     .ok_or(SnapshotError("a publication without a session"))?;
-                session.holds.publications.insert((id, ordinal));
+                session.holds.add_publication((id, ordinal));
             }
         }
         Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) => {}

@@ -66,7 +66,7 @@ fn holds(
 /// Totals recomputed from the records, job by job.
 #[derive(Default)]
 struct RecomputedTotals {
-    sessions: BTreeMap<u64, SessionHoldings>,
+    sessions: BTreeMap<u64, RecomputedHoldings>,
     /// The loads, by queue and owner.
     loads: BTreeMap<(Arc<str>, Arc<str>), Load>,
     timers: BTreeSet<(u64, u64, u32)>,
@@ -90,6 +90,28 @@ struct RecomputedTotals {
     unended: u64,
     unpublished: u64,
     spec_bytes: u64,
+}
+
+/// A session's holdings, recomputed without the methods that keep them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct RecomputedHoldings {
+    used: Shape,
+    leases: BTreeSet<(u64, u32)>,
+    ahead: BTreeSet<(u64, u64, u32)>,
+    exited: BTreeSet<(u64, u32)>,
+    publications: BTreeSet<(u64, u32)>,
+}
+
+impl From<&SessionHoldings> for RecomputedHoldings {
+    fn from(holdings: &SessionHoldings) -> Self {
+        Self {
+            used: *holdings.used(),
+            leases: holdings.leases().iter().copied().collect(),
+            ahead: holdings.ahead().iter().copied().collect(),
+            exited: holdings.exited().iter().copied().collect(),
+            publications: holdings.publications().iter().copied().collect(),
+        }
+    }
 }
 
 impl State {
@@ -364,18 +386,18 @@ impl State {
             let expected = census.sessions.get(id).cloned().unwrap_or_default();
             equal(
                 "a session's holdings agree with the records",
-                &session.holds,
+                &RecomputedHoldings::from(&session.holds),
                 &expected,
             )?;
             let capacity = &session.descriptor.capacity;
             holds(
                 "no worker is over its capacity",
-                session.holds.used.fits(capacity),
-                || format!("session {id}: {:?} of {capacity:?}", session.holds.used),
+                session.holds.used().fits(capacity),
+                || format!("session {id}: {:?} of {capacity:?}", session.holds.used()),
             )?;
             holds(
                 "what is held ahead is bounded",
-                session.holds.ahead.len() <= limits::AHEAD,
+                session.holds.ahead().len() <= limits::AHEAD,
                 || format!("session {id}"),
             )?;
         }
@@ -704,7 +726,7 @@ impl State {
             .sessions
             .values()
             .fold(Shape::default(), |mut sum, session| {
-                sum.add(&session.holds.used);
+                sum.add(session.holds.used());
                 sum
             });
         let queues = self

@@ -208,12 +208,12 @@ impl State {
         let Some(session) = self.sessions.get(&session) else {
             return Vec::new();
         };
-        let mut instructions = Vec::with_capacity(session.holds.leases.len());
+        let mut instructions = Vec::with_capacity(session.holds.leases().len());
         for (job_id, ordinal) in session
             .holds
-            .leases
+            .leases()
             .iter()
-            .chain(&session.holds.publications)
+            .chain(session.holds.publications())
         {
             let Some(record) = self
                 .jobs
@@ -303,9 +303,9 @@ impl State {
         let held = session.into_iter().flat_map(|(_, session)| {
             session
                 .holds
-                .leases
+                .leases()
                 .iter()
-                .chain(&session.holds.publications)
+                .chain(session.holds.publications())
         });
         let mut jobs: Vec<u64> = held.map(|(job, _)| *job).collect();
         jobs.sort_unstable();
@@ -426,7 +426,7 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
 
 fn worker_view(id: u64, session: &Session) -> v1::Worker {
     let descriptor = &session.descriptor;
-    let idle = session.holds.leases.is_empty() && session.holds.publications.is_empty();
+    let idle = session.holds.is_empty();
     let quarantined = session.health.quarantined.as_ref();
     let (state, reason) = match (
         &session.draining,
@@ -468,7 +468,7 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         capacity: Some(descriptor.capacity.into()),
         free: Some(session.free().into()),
         // Leases held ahead of need don't run yet.
-        running: (session.holds.leases.len() - session.holds.ahead.len()) as u64,
+        running: (session.holds.leases().len() - session.holds.ahead().len()) as u64,
         join_time: Some(timestamp(descriptor.opened_ms)),
         reason: reasons.join("; "),
         session: id,

@@ -104,7 +104,7 @@ impl State {
         let mut findings = Findings::default();
 
         let sessions = self.sessions.values();
-        for &(job_id, ordinal) in sessions.flat_map(|session| &session.holds.leases) {
+        for &(job_id, ordinal) in sessions.flat_map(|session| session.holds.leases()) {
             self.examine_task(job_id, ordinal, &mut findings);
         }
         findings

@@ -60,7 +60,7 @@ impl Transition<'_> {
 
     /// Stops the attempts that have a node on a machine that is being reclaimed, while node 0 can still save a checkpoint.
     pub(in crate::apply) fn stop_gangs_on(&mut self, session_id: u64) {
-        let leases = &self.state.sessions[&session_id].holds.leases;
+        let leases = self.state.sessions[&session_id].holds.leases();
         let nodes: Vec<(u64, u32)> = leases
             .iter()
             .copied()

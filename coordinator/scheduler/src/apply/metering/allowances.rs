@@ -80,7 +80,7 @@ impl State {
     /// Whether a worker has tasks, and all were granted since an allowance opened.
     fn runs_only_on(&self, allowance: &Allowance, session: &Session) -> bool {
         let mut leases = self.leases_on(session);
-        !session.holds.leases.is_empty()
+        !session.holds.leases().is_empty()
             && leases.all(|(.., lease)| lease.granted_index > allowance.since_index)
     }
 

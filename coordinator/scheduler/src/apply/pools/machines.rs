@@ -105,8 +105,7 @@ impl Transition<'_> {
         if let Some(id) = self.state.session_on(name, machine)
             && let Some(session) = self.state.sessions.get_mut(&id)
         {
-            let holds = &session.holds;
-            if !holds.leases.is_empty() || !holds.publications.is_empty() {
+            if !session.holds.is_empty() {
                 return Outcome::Count(0);
             }
 

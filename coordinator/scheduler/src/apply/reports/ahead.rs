@@ -37,7 +37,7 @@ impl State {
     /// The oldest lease that a session holds ahead, if the session has the free capacity for it.
     fn next_promoted_lease(&self, session_id: u64) -> Option<MovingLease> {
         let session = self.sessions.get(&session_id)?;
-        let &(granted_index, job_id, ordinal) = session.holds.ahead.get_min()?;
+        let &(granted_index, job_id, ordinal) = session.holds.ahead().get_min()?;
         let job = self.jobs.get(job_id).expect("a lease is of a job");
         let lease = job.records[&ordinal].lease().expect("a lease has a record");
 
@@ -74,7 +74,7 @@ impl State {
     /// most once is never chosen.
     fn overtaken_lease(&self, session_id: u64, shape: &Shape) -> Option<MovingLease> {
         let session = self.sessions.get(&session_id)?;
-        for &(job_id, ordinal) in &session.holds.leases {
+        for &(job_id, ordinal) in session.holds.leases() {
             let Some(job) = self.jobs.get(job_id) else {
                 continue;
             };
@@ -99,8 +99,7 @@ impl State {
     /// Lets a lease that was held ahead take its capacity, on its session and in its queue.
     fn promote_lease(&mut self, session_id: u64, moving: &MovingLease) {
         let holds = &mut self.live_session_mut(session_id).holds;
-        holds.ahead.remove(&moving.ahead_entry());
-        holds.used.add(&moving.shape);
+        holds.promote_lease(moving.ahead_entry(), &moving.shape);
 
         let has_parking = self.has(Feature::Parking);
         let job = self.jobs.get_mut(moving.job_id).expect("it was found");
@@ -122,8 +121,7 @@ impl State {
     /// Takes a lease's capacity from its session and its queue, so that the lease is held ahead.
     fn demote_lease(&mut self, session_id: u64, moving: &MovingLease) {
         let holds = &mut self.live_session_mut(session_id).holds;
-        holds.ahead.insert(moving.ahead_entry());
-        holds.used.subtract(&moving.shape);
+        holds.demote_lease(moving.ahead_entry(), &moving.shape);
 
         let job = self.jobs.get_mut(moving.job_id).expect("it was found");
         let record = &mut job.records[&moving.ordinal];

@@ -79,7 +79,6 @@ impl State {
         queue.count(&job.settings.owner, |load| load.used.subtract(&freed));
 
         let holds = &mut self.live_session_mut(lease.session).holds;
-        holds.used.subtract(&freed);
-        holds.exited.insert((key.job_id, key.ordinal));
+        holds.note_exit((key.job_id, key.ordinal), &freed);
     }
 }

@@ -534,7 +534,7 @@ fn hosts_within(by_zone: &HostsByZone, wanted: PoolZone) -> SuitedHosts {
 
 /// Whether a worker has no task, isn't cordoned, and can't be one of a job's nodes in the zone of a source.
 fn is_idle_and_unsuited(session: &Session, job: &Contender, source: &Source) -> bool {
-    session.holds.leases.is_empty()
+    session.holds.leases().is_empty()
         && session.cordoned.is_none()
         && !suits_node(session, source.next.zone(), job.requirements)
 }

@@ -179,7 +179,7 @@ impl<'s> Search<'s> {
 
             let (leaving, _) = state.leaving(session);
             capacity.leaving = leaving;
-            leases += session.holds.leases.len() as u64;
+            leases += session.holds.leases().len() as u64;
             for victim in victims_on(state, session, &mut listed_gangs) {
                 candidates.push(Candidate::new(victim, &positions, state.time_ms));
             }
@@ -529,7 +529,7 @@ fn victims_on<'s>(
 ) -> impl Iterator<Item = Victim<'s>> {
     session
         .holds
-        .leases
+        .leases()
         .iter()
         .filter_map(move |&(job_id, ordinal)| {
             if listed_gangs.contains(&job_id) {

@@ -134,7 +134,7 @@ impl<'s> Planner<'s> {
     fn has_lasting_lease_ahead(&self, position: usize, grounds: &EvictionRight) -> bool {
         let session = &self.state.sessions[&self.workers[position].session];
 
-        session.holds.ahead.iter().any(|(_, job_id, _)| {
+        session.holds.ahead().iter().any(|(_, job_id, _)| {
             let name = &self.job(*job_id).settings.queue;
             !grounds.hold_against(name, &self.state.queues[name])
         })

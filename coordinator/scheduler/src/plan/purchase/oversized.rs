@@ -59,7 +59,7 @@ impl State {
             .find(|size| size.name == session.descriptor.pool && *size.group.name == *group)?;
 
         let replacing = sizes.iter().filter(|other| {
-            let Some(needed) = replacements(own, other, &session.holds.used) else {
+            let Some(needed) = replacements(own, other, session.holds.used()) else {
                 return false;
             };
             let available =
@@ -73,7 +73,7 @@ impl State {
 
 /// Whether a worker accepts tasks, and some size could replace its `own` for half the price.
 fn is_oversized(session: &Session, own: &Size, sizes: &[Size]) -> bool {
-    let used = &session.holds.used;
+    let used = session.holds.used();
     session.accepts()
         && sizes
             .iter()
@@ -82,7 +82,7 @@ fn is_oversized(session: &Session, own: &Size, sizes: &[Size]) -> bool {
 
 /// Whether each task of a session could run on a machine of the `other` size. Nodes of multi-node jobs never move.
 fn could_move(state: &State, session: &Session, other: &Size) -> bool {
-    session.holds.leases.iter().all(|(job_id, ordinal)| {
+    session.holds.leases().iter().all(|(job_id, ordinal)| {
         let Some(job) = state.jobs.get(*job_id) else {
             return false;
         };

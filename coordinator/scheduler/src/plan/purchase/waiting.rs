@@ -437,7 +437,7 @@ impl<'s> Survey<'s, '_> {
             .sessions
             .values()
             .filter(|session| session.accepts());
-        let leases = sessions.flat_map(|session| &session.holds.leases);
+        let leases = sessions.flat_map(|session| session.holds.leases());
 
         for (job_id, ordinal) in leases.take(COUNTED_LEASES) {
             let job = planner.job(*job_id);

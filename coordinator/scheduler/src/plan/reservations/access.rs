@@ -432,7 +432,7 @@ impl<'s> Planner<'s> {
             .sessions
             .iter()
             .filter(|(id, _)| is_of_limit || reserved_sessions.binary_search(id).is_ok())
-            .flat_map(|(_, session)| &session.holds.leases)
+            .flat_map(|(_, session)| session.holds.leases())
             .map(|(job_id, _)| *job_id)
             .collect();
         if is_of_limit {

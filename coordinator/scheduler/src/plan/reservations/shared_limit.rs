@@ -313,7 +313,7 @@ impl<'s> Planner<'s> {
         occupants.sort_by_key(|occupant| match occupant.session {
             Some((id, session)) => (
                 Reverse(current.binary_search(&id).is_ok()),
-                session.holds.leases.len(),
+                session.holds.leases().len(),
             ),
             None => (Reverse(false), 0),
         });

@@ -189,7 +189,7 @@ impl<'s> Planner<'s> {
         clock: &Clock,
         session: &Session,
     ) -> impl Iterator<Item = LeaseEnd<'s>> {
-        let leases = session.holds.leases.iter();
+        let leases = session.holds.leases().iter();
         leases.filter_map(move |&(job_id, ordinal)| self.end_of(holder, clock, job_id, ordinal))
     }
 

@@ -208,8 +208,7 @@ impl State {
                         .unwrap_or(0)
                         .max(health.failing_since_ms)
                 }),
-                idle: holds
-                    .is_some_and(|holds| holds.leases.is_empty() && holds.publications.is_empty()),
+                idle: holds.is_some_and(|holds| holds.is_empty()),
                 launch: machine.launch.clone(),
                 is_astray: living
                     .is_some_and(|session| is_astray(&session.descriptor, machine.zone())),

@@ -202,7 +202,7 @@ impl State {
         &'s self,
         session: &'s Session,
     ) -> impl Iterator<Item = (&'s Job, &'s Record, &'s Lease)> {
-        session.holds.leases.iter().filter_map(|(id, ordinal)| {
+        session.holds.leases().iter().filter_map(|(id, ordinal)| {
             let job = self.jobs.get(*id)?;
             let record = job.records.get(ordinal)?;
             Some((job, record, record.lease()?))

@@ -150,7 +150,7 @@ impl State {
 }
 
 fn is_idle(session: &Session) -> bool {
-    session.holds.leases.is_empty() && session.holds.publications.is_empty()
+    session.holds.is_empty()
 }
 
 fn row(scope: SeriesScope, name: &str, values: &[(Metric, f64)], cost: Option<Cost>) -> SampleRow {

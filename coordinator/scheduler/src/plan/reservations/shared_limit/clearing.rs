@@ -289,7 +289,9 @@ impl<'s> Planner<'s> {
         let mut vacancies = Vec::new();
         for occupant in self.occupants(holder, &limited, &[], current) {
             let candidate = match occupant.session {
-                Some((id, session)) if current.contains(&id) || session.holds.leases.is_empty() => {
+                Some((id, session))
+                    if current.contains(&id) || session.holds.leases().is_empty() =>
+                {
                     let capacity = session.descriptor.capacity;
                     let start = start_on(id, &capacity);
                     start.map(|start| Candidate::occupied_place(id, capacity, start))
