@@ -10,6 +10,7 @@ mod reservations;
 mod summary;
 mod workers;
 
+use prost_types::Timestamp;
 use proto::v1::{self, Capacity, JobState, Reason, TaskState, WaitReason};
 
 use self::feasibility::feasible;
@@ -32,6 +33,19 @@ pub struct Pool {
     pub largest: Capacity,
 }
 
+/// What is known about a wait. It is empty for a job or task that doesn't wait.
+#[derive(Default)]
+struct Wait {
+    reasons: Vec<Reason>,
+    /// The job's position in its queue.
+    position: Option<u64>,
+    /// The job just before it.
+    ahead: Option<u64>,
+    /// Clauses for the end of the summary.
+    remarks: String,
+    estimated_start_time: Option<Timestamp>,
+}
+
 impl State {
     /// Says why a job or one of its tasks waits, why it failed, or where it runs; `None` if it doesn't exist.
     pub fn explain(
@@ -44,105 +58,115 @@ impl State {
         if ordinal.is_some_and(|ordinal| ordinal >= job.tasks.count()) {
             return None;
         }
-        // A job is explained by the first of its tasks that waits, or else by itself.
-        let waits = match ordinal {
-            Some(ordinal) => matches!(
-                state_of(job, ordinal),
-                TaskState::Queued | TaskState::Waiting
-            ),
-            None => job.counts.queued() > 0,
-        };
-        let mut reasons = if waits {
-            self.reasons(id, job, ordinal, pools)
+
+        let wait = if is_waiting(job, ordinal) {
+            self.explain_wait(id, job, ordinal, pools)
         } else {
-            Vec::new()
+            Wait::default()
         };
-        if !reasons.is_empty()
-            && let Some(reason) = self.reason_of_parent(job, &self.requirements_of(job, ordinal))
-        {
-            reasons.insert(0, reason);
-        }
-        let (position, ahead) = if waits {
-            self.position(id, job)
-        } else {
-            (None, None)
-        };
-        let mut no_preemption = None;
-        if let Some(reason) = waits.then(|| self.reason_of_evictions(id)).flatten() {
-            reasons.insert(0, reason);
-        } else if waits && !reasons.is_empty() && reasons.iter().all(is_about_workers) {
-            let reason = self.reason_of_preemption(id, job, &self.requirements_of(job, ordinal));
-            no_preemption = reason
-                .is_none()
-                .then(|| self.why_not_preempting(job))
-                .flatten();
-            reasons.splice(..0, reason);
-        }
+
         let mut summary = match ordinal {
-            Some(ordinal) => self.task_summary(id, job, ordinal, &reasons),
+            Some(ordinal) => self.task_summary(id, job, ordinal, &wait.reasons),
             None => self
                 .gang_summary(id, job)
-                .unwrap_or_else(|| self.job_summary(id, job, &reasons)),
+                .unwrap_or_else(|| self.job_summary(id, job, &wait.reasons)),
         };
-        summary.extend(waits.then(|| self.remark_on_reservation(id)).flatten());
-        summary.extend(no_preemption.map(|why| format!("; {why}")));
+        summary += &wait.remarks;
         summary += &preemption::remark_on_evictions(job, ordinal);
-        let waits_for_capacity = |one: &Reason| {
-            use WaitReason as R;
-            let cpu = R::ResourcesCpu;
-            let memory = R::ResourcesMemory;
-            let gpu = R::ResourcesGpu;
-            let scratch = R::ResourcesScratch;
-            [
-                cpu,
-                memory,
-                gpu,
-                scratch,
-                R::ResourcesLicense,
-                R::Priority,
-                R::FairShare,
-            ]
-            .contains(&one.reason())
+
+        let state = match ordinal {
+            Some(ordinal) => state_of(job, ordinal),
+            None => task_state_of(job.state()),
         };
-        // The queue's pace says nothing about reserved room.
-        let is_reserved = reasons
-            .iter()
-            .any(|one| one.reason() == WaitReason::Priority && one.workers > 0)
-            || self.reservations().iter().any(|one| one.job_id == id);
-        let capacity_alone = waits && !is_reserved && reasons.iter().all(waits_for_capacity);
-        let tried = self
-            .task_to_look_at(job, ordinal)
-            .map(|ordinal| (ordinal, self.task(id, ordinal, true)));
-        let (attempts_index, attempts) = match tried {
-            Some((ordinal, Some(task))) if !task.attempts.is_empty() => {
-                (job.index_of(ordinal), task.attempts)
-            }
-            Some(_) | None => (None, Vec::new()),
-        };
+        let shown_task = self.task_with_attempts(id, job, ordinal);
+        let attempts_index = shown_task
+            .as_ref()
+            .and_then(|(ordinal, _)| job.index_of(*ordinal));
+        let attempts = shown_task
+            .map(|(_, task)| task.attempts)
+            .unwrap_or_default();
+        let claimant = job.extra.as_deref().map(|extra| extra.evicted_for);
+
         Some(v1::Explanation {
             job_id: id,
             index: ordinal.and_then(|ordinal| job.index_of(ordinal)),
-            state: ordinal.map_or(task_state_of(job.state()), |ordinal| state_of(job, ordinal))
-                as i32,
+            state: state as i32,
             summary,
-            reasons,
-            position,
-            ahead,
-            estimated_start_time: if capacity_alone {
-                self.estimated_start(id, job)
-            } else {
-                None
-            },
+            reasons: wait.reasons,
+            position: wait.position,
+            ahead: wait.ahead,
+            estimated_start_time: wait.estimated_start_time,
             job_state: job.state() as i32,
             out_of_date: None,
             attempts,
             attempts_index,
-            evicted_for: job
-                .extra
-                .as_deref()
-                .map(|extra| extra.evicted_for)
-                .filter(|claimant| *claimant != 0),
+            evicted_for: claimant.filter(|claimant| *claimant != 0),
         })
+    }
+
+    fn explain_wait(&self, id: u64, job: &Job, ordinal: Option<u32>, pools: &[Pool]) -> Wait {
+        let requirements = self.requirements_of(job, ordinal);
+        let mut reasons = self.reasons(id, job, ordinal, pools);
+        if !reasons.is_empty()
+            && let Some(reason) = self.reason_of_parent(job, &requirements)
+        {
+            reasons.insert(0, reason);
+        }
+
+        let mut why_not_preempting = None;
+        let waits_only_for_workers = !reasons.is_empty() && reasons.iter().all(is_about_workers);
+        if let Some(reason) = self.reason_of_evictions(id) {
+            reasons.insert(0, reason);
+        } else if waits_only_for_workers {
+            match self.reason_of_preemption(id, job, &requirements) {
+                Some(reason) => reasons.insert(0, reason),
+                None => why_not_preempting = self.why_not_preempting(job),
+            }
+        }
+
+        let mut remarks = self.remark_on_reservation(id).unwrap_or_default();
+        if let Some(why) = why_not_preempting {
+            remarks += "; ";
+            remarks += &why;
+        }
+
+        let estimated_start_time = if self.waits_for_queue_alone(id, &reasons) {
+            self.estimated_start(id, job)
+        } else {
+            None
+        };
+        let (position, ahead) = self.position(id, job);
+
+        Wait {
+            reasons,
+            position,
+            ahead,
+            remarks,
+            estimated_start_time,
+        }
+    }
+
+    /// Whether the pace of a job's queue predicts its start. That pace says nothing about reserved room.
+    fn waits_for_queue_alone(&self, id: u64, reasons: &[Reason]) -> bool {
+        let is_kept_out = reasons
+            .iter()
+            .any(|one| one.reason() == WaitReason::Priority && one.workers > 0);
+        let is_reserved = is_kept_out || self.reservations().iter().any(|one| one.job_id == id);
+
+        !is_reserved && reasons.iter().all(is_about_capacity)
+    }
+
+    /// The task of [`Self::task_to_look_at`] with its ordinal, if it has attempts to show.
+    fn task_with_attempts(
+        &self,
+        id: u64,
+        job: &Job,
+        ordinal: Option<u32>,
+    ) -> Option<(u32, v1::Task)> {
+        let ordinal = self.task_to_look_at(job, ordinal)?;
+        let task = self.task(id, ordinal, true)?;
+
+        (!task.attempts.is_empty()).then_some((ordinal, task))
     }
 
     /// The task whose attempts are shown: the requested task if it has failed before, or the job's first such task.
@@ -182,100 +206,118 @@ impl State {
             let advice = format!("release it with `millgrid job release {id}`");
             reasons.push(reason(WaitReason::Held, 0, "the job is held", advice));
         }
+
         // Pools shrink under a spent budget, so a lack of workers is a consequence and not a reason.
         if job.is_blocked_by_budget() || job.is_at_max_cost() {
             return reasons;
         }
-        if let Some(until_ms) = self.backoff_until(id, job, ordinal) {
-            let seconds = until_ms.saturating_sub(self.time_ms).div_ceil(1000);
-            let last = self
-                .why_backed_off(job, ordinal)
-                .map(|why| format!("; the last one ended: {why}"));
-            let detail = format!(
-                "the next attempt may start in {seconds} s{}",
-                last.unwrap_or_default()
-            );
-            reasons.push(reason(WaitReason::RetryBackoff, 0, detail, ""));
-        }
-        if job.remaining_capacity() == 0 {
-            let active = job.counts.active();
-            let most = job.settings.max_running;
-            let detail = format!("{active} of its tasks are running, and its limit is {most}");
-            let advice = format!("raise the limit with `millgrid job set {id} --max-running N`");
-            reasons.push(reason(WaitReason::MaxRunning, 0, detail, advice));
-        }
+
         let requirements = self.requirements_of(job, ordinal);
-        if let Some(queue) = self.queues.get(&job.settings.queue) {
-            let name = &job.settings.queue;
-            if queue.paused {
-                let advice = format!("resume it with `millgrid queue resume {name}`");
-                reasons.push(reason(
-                    WaitReason::QueuePaused,
-                    0,
-                    format!("queue `{name}` is paused"),
-                    advice,
-                ));
-            }
-            if requirements
-                .shapes
-                .iter()
-                .all(|shape| queue.remaining_capacity(&queue.load, shape) == 0)
-            {
-                let detail = format!("queue `{name}` has reached its limits");
-                let advice = format!("raise them with `millgrid queue set {name}`");
-                reasons.push(reason(WaitReason::QueueLimit, 0, detail, advice));
-            }
-        }
+        reasons.extend(self.reason_of_backoff(id, job, ordinal));
+        reasons.extend(reason_of_max_running(id, job));
+        reasons.extend(self.reason_of_paused_queue(job));
+        reasons.extend(self.reason_of_queue_limits(job, &requirements));
         reasons.extend(self.reason_of_quota(job, &requirements));
         reasons.extend(self.reason_of_node_limits(job));
-        for (name, count) in &requirements.licenses {
-            let free = self.licenses.free(name);
-            if free < u64::from(*count) {
-                let total = self
-                    .licenses
-                    .by_name
-                    .get(&**name)
-                    .map_or(0, |license| license.total);
-                let detail = format!("license {name}: {count} asked, {free} of {total} free");
-                reasons.push(reason(
-                    WaitReason::ResourcesLicense,
-                    0,
-                    detail,
-                    "it starts when other tasks release their licenses",
-                ));
-            }
-        }
-        if requirements.has_outputs
-            && let Some(count) = self.too_many_unpublished(&job.settings.owner)
-        {
-            let detail = format!("{count} ended tasks wait for their outputs to be published");
-            let advice = "it starts when more of them are published; check their workers' logs for the cause";
-            reasons.push(reason(WaitReason::NoCapacity, 0, detail, advice));
-        }
-        reasons.extend(self.reasons_of_placement(
-            id,
-            &requirements,
-            pools,
-            &self.barriers(id, turn_of(&job.settings, id), &requirements),
-        ));
+        reasons.extend(self.reasons_of_missing_licenses(&requirements));
+        reasons.extend(self.reason_of_unpublished_outputs(job, &requirements));
+
+        let barriers = self.barriers(id, turn_of(&job.settings, id), &requirements);
+        reasons.extend(self.reasons_of_placement(id, &requirements, pools, &barriers));
         reasons.extend(self.reason_of_memory(job));
-        let may_start = !job.held
-            && job.released
-            && !reasons
-                .iter()
-                .any(|one| one.reason() == WaitReason::QueuePaused);
+
+        let is_paused = reasons
+            .iter()
+            .any(|one| one.reason() == WaitReason::QueuePaused);
+        let may_start = !job.held && job.released && !is_paused;
         if may_start {
             reasons.extend(self.reason_of_share(job));
         }
+
         // Nothing blocks the job, so either other jobs come first or its grant is about to be planned.
-        if let (true, Some(ahead)) = (reasons.is_empty(), self.position(id, job).1) {
-            let detail = format!(
-                "jobs before it in its queue are served first, the last of them job {ahead}"
-            );
-            let advice = format!("`millgrid job reprioritize {id} --priority N` moves it forward");
-            reasons.push(reason(WaitReason::Priority, 0, detail, advice));
+        if reasons.is_empty() {
+            reasons.extend(self.reason_of_earlier_jobs(id, job));
         }
         reasons
+    }
+
+    fn reason_of_backoff(&self, id: u64, job: &Job, ordinal: Option<u32>) -> Option<Reason> {
+        let until_ms = self.backoff_until(id, job, ordinal)?;
+        let seconds = until_ms.saturating_sub(self.time_ms).div_ceil(1000);
+
+        let mut detail = format!("the next attempt may start in {seconds} s");
+        if let Some(why) = self.why_backed_off(job, ordinal) {
+            detail += "; the last one ended: ";
+            detail += &why;
+        }
+        Some(reason(WaitReason::RetryBackoff, 0, detail, ""))
+    }
+
+    fn reason_of_paused_queue(&self, job: &Job) -> Option<Reason> {
+        let name = &job.settings.queue;
+        if !self.queues.get(name)?.paused {
+            return None;
+        }
+
+        let detail = format!("queue `{name}` is paused");
+        let advice = format!("resume it with `millgrid queue resume {name}`");
+        Some(reason(WaitReason::QueuePaused, 0, detail, advice))
+    }
+
+    fn reason_of_queue_limits(&self, job: &Job, requirements: &Requirements) -> Option<Reason> {
+        let name = &job.settings.queue;
+        let queue = self.queues.get(name)?;
+        let mut shapes = requirements.shapes.iter();
+        if shapes.any(|shape| queue.remaining_capacity(&queue.load, shape) != 0) {
+            return None;
+        }
+
+        let detail = format!("queue `{name}` has reached its limits");
+        let advice = format!("raise them with `millgrid queue set {name}`");
+        Some(reason(WaitReason::QueueLimit, 0, detail, advice))
+    }
+
+    fn reasons_of_missing_licenses(&self, requirements: &Requirements) -> Vec<Reason> {
+        let mut reasons = Vec::new();
+        for (name, count) in &requirements.licenses {
+            let free = self.licenses.free(name);
+            if free >= u64::from(*count) {
+                continue;
+            }
+
+            let license = self.licenses.by_name.get(&**name);
+            let total = license.map_or(0, |license| license.total);
+            let detail = format!("license {name}: {count} asked, {free} of {total} free");
+            let advice = "it starts when other tasks release their licenses";
+            reasons.push(reason(WaitReason::ResourcesLicense, 0, detail, advice));
+        }
+        reasons
+    }
+
+    fn reason_of_unpublished_outputs(
+        &self,
+        job: &Job,
+        requirements: &Requirements,
+    ) -> Option<Reason> {
+        if !requirements.has_outputs {
+            return None;
+        }
+
+        let count = self.too_many_unpublished(&job.settings.owner)?;
+        let detail = format!("{count} ended tasks wait for their outputs to be published");
+        let advice =
+            "it starts when more of them are published; check their workers' logs for the cause";
+        Some(reason(WaitReason::NoCapacity, 0, detail, advice))
+    }
+
+    fn reason_of_earlier_jobs(&self, id: u64, job: &Job) -> Option<Reason> {
+        let (_, ahead) = self.position(id, job);
+        let ahead = ahead?;
+
+        let detail =
+            format!("jobs before it in its queue are served first, the last of them job {ahead}");
+        let advice = format!("`millgrid job reprioritize {id} --priority N` moves it forward");
+        Some(reason(WaitReason::Priority, 0, detail, advice))
     }
 
     /// The reason to wait, if the owner's quota in the queue is used up.
@@ -397,6 +439,43 @@ impl State {
                 .map(|(until_ms, ..)| *until_ms),
         }
     }
+}
+
+/// Whether a task waits. A job waits while any of its tasks is queued.
+fn is_waiting(job: &Job, ordinal: Option<u32>) -> bool {
+    match ordinal {
+        Some(ordinal) => matches!(
+            state_of(job, ordinal),
+            TaskState::Queued | TaskState::Waiting
+        ),
+        None => job.counts.queued() > 0,
+    }
+}
+
+fn reason_of_max_running(id: u64, job: &Job) -> Option<Reason> {
+    if job.remaining_capacity() != 0 {
+        return None;
+    }
+
+    let active = job.counts.active();
+    let most = job.settings.max_running;
+    let detail = format!("{active} of its tasks are running, and its limit is {most}");
+    let advice = format!("raise the limit with `millgrid job set {id} --max-running N`");
+    Some(reason(WaitReason::MaxRunning, 0, detail, advice))
+}
+
+/// Whether a reason passes as other tasks end.
+fn is_about_capacity(one: &Reason) -> bool {
+    matches!(
+        one.reason(),
+        WaitReason::ResourcesCpu
+            | WaitReason::ResourcesMemory
+            | WaitReason::ResourcesGpu
+            | WaitReason::ResourcesScratch
+            | WaitReason::ResourcesLicense
+            | WaitReason::Priority
+            | WaitReason::FairShare
+    )
 }
 
 /// Whether a reason describes workers, or other work that comes first, rather than a limit that holds the job back.

@@ -22,6 +22,17 @@ use crate::{
 /// The jobs of one dry run whose victims are counted.
 const JOBS_WITH_VICTIMS: usize = 8;
 
+/// The room that the present workers have for the job of a dry run.
+#[derive(Default)]
+struct PresentRoom {
+    /// Workers that could hold a task when idle.
+    workers_that_fit: u32,
+    /// Workers that could start a task now.
+    workers_free_now: u32,
+    /// Tasks that these could start together.
+    tasks: u64,
+}
+
 impl Pool {
     /// Whether the largest instance of some pool could hold one such task, in one of the ways it asks for. `Err` says,
     /// for each pool, what lacks and what is the most that could be asked.
@@ -92,18 +103,16 @@ impl State {
             ..job.clone()
         }
         .requirements();
+
         let task_count: u64 = job.ranges.iter().map(IndexRange::count).sum();
-        let most = if job.max_running == 0 {
+        let most_running = if job.max_running == 0 {
             task_count
         } else {
             task_count.min(u64::from(job.max_running))
         };
-        let mut workers_that_fit = 0;
-        let mut workers_free_now = 0;
-        let mut startable = 0u64;
-        let willing = |session: &&crate::resources::session::Session| {
-            session.accepts() && requirements.unmet(&session.descriptor).is_none()
-        };
+        let licensed = self.licenses.remaining_capacity(&requirements.licenses);
+        let allowed = most_running.min(licensed);
+
         // The job would be last among its priority.
         let turn = (-job.priority, u64::MAX);
         let barriers = if counts_victims {
@@ -111,80 +120,84 @@ impl State {
         } else {
             Barriers::default()
         };
-        for (id, session) in self.sessions.iter().filter(|(_, session)| willing(session)) {
-            let free = if barriers.by_session.contains_key(id) {
-                Shape::default()
-            } else {
-                session.capacity_for(0)
-            };
-            workers_that_fit += u32::from(
-                requirements
-                    .shapes
-                    .iter()
-                    .any(|shape| shape.fits(&session.descriptor.capacity)),
-            );
-            workers_free_now +=
-                u32::from(requirements.shapes.iter().any(|shape| shape.fits(&free)));
-            startable = startable.saturating_add(
-                requirements
-                    .shapes
-                    .iter()
-                    .map(|shape| shape.times(&free))
-                    .max()
-                    .unwrap_or(0),
-            );
-        }
-        if requirements.nodes > 0 && !self.has_capacity_for_gang(&requirements, &barriers) {
-            startable = 0;
-        }
-        let tasks_startable_now = startable
-            .min(most)
-            .min(self.licenses.remaining_capacity(&requirements.licenses));
-        // If no worker could hold it, the queue's pace predicts nothing.
-        let waits = tasks_startable_now == 0 && workers_that_fit > 0;
+        let room = self.present_room(&requirements, &barriers);
+        let tasks_startable_now = room.tasks.min(allowed);
 
-        let queue = if job.queue.is_empty() {
-            DEFAULT
-        } else {
-            &job.queue
-        };
         let claimant = Claimant {
             id: 0,
-            queue,
+            queue: if job.queue.is_empty() {
+                DEFAULT
+            } else {
+                &job.queue
+            },
             requirements: &requirements,
             nodes: job.nodes,
             spec: &job.spec,
         };
-        let unplaced = most.min(self.licenses.remaining_capacity(&requirements.licenses))
-            - tasks_startable_now;
-        let (victims, protection) =
-            self.plan_evictions(&claimant, if counts_victims { unplaced } else { 0 });
+        let unplaced = if counts_victims {
+            allowed - tasks_startable_now
+        } else {
+            0
+        };
+        let (victims, protection) = self.plan_evictions(&claimant, unplaced);
+
         let mut reasons = self.reasons_of_placement(0, &requirements, pools, &barriers);
-        if workers_that_fit == 0
+        if room.workers_that_fit == 0
             && let Some(growth) = self.growth_for(&requirements)
         {
             reasons = vec![growth];
         }
+
+        // If no worker could hold it, the queue's pace predicts nothing.
+        let waits = tasks_startable_now == 0 && room.workers_that_fit > 0;
+        let estimated_start_time = if waits {
+            self.start_of_turn(&job.queue, turn)
+        } else {
+            None
+        };
+        let infeasible = feasible(&requirements.shapes, pools).err();
+
         JobPlan {
             task_count,
-            workers_that_fit,
-            workers_free_now,
+            workers_that_fit: room.workers_that_fit,
+            workers_free_now: room.workers_free_now,
             workers: self.sessions.len() as u32,
             tasks_startable_now,
             reasons: protection.into_iter().chain(reasons).collect(),
             victims,
-            infeasible: feasible(&requirements.shapes, pools)
-                .err()
-                .unwrap_or_default(),
-            estimated_start_time: if waits {
-                self.start_of_turn(&job.queue, turn)
-            } else {
-                None
-            },
+            infeasible: infeasible.unwrap_or_default(),
+            estimated_start_time,
             task_hour_cost_nanos: self.task_hour_cost_nanos(&requirements),
             currency: self.currency().to_owned(),
             budget_warnings: Vec::new(),
         }
+    }
+
+    fn present_room(&self, requirements: &Requirements, barriers: &Barriers) -> PresentRoom {
+        let mut room = PresentRoom::default();
+        for (id, session) in self.sessions.iter() {
+            if !session.accepts() || requirements.unmet(&session.descriptor).is_some() {
+                continue;
+            }
+
+            let is_reserved = barriers.by_session.contains_key(id);
+            let free = if is_reserved {
+                Shape::default()
+            } else {
+                session.capacity_for(0)
+            };
+            let tasks_by_shape = requirements.shapes.iter().map(|shape| shape.times(&free));
+            let tasks = tasks_by_shape.max().unwrap_or(0);
+
+            room.workers_that_fit += u32::from(requirements.fit_into(&session.descriptor.capacity));
+            room.workers_free_now += u32::from(requirements.fit_into(&free));
+            room.tasks = room.tasks.saturating_add(tasks);
+        }
+
+        if requirements.nodes > 0 && !self.has_capacity_for_gang(requirements, barriers) {
+            room.tasks = 0;
+        }
+        room
     }
 
     /// What the cheapest suitable pool would do for a job that no present worker can run.

@@ -63,6 +63,11 @@ impl Requirements {
         &self.shapes[0]
     }
 
+    /// Whether one task fits into this capacity, in any of the ways it asks for.
+    pub fn fit_into(&self, capacity: &Shape) -> bool {
+        self.shapes.iter().any(|shape| shape.fits(capacity))
+    }
+
     /// These requirements with every shape's memory raised to at least `memory_mib`.
     pub fn grown(&self, memory_mib: u64) -> Self {
         let grow = |shape: &Shape| Shape {
