@@ -66,6 +66,52 @@ fn ended(key: AttemptKey) -> ReportItem {
     }
 }
 
+/// One worker's side of its session.
+struct Worker {
+    session: u64,
+    held: Vec<AttemptKey>,
+    reported: u64,
+}
+
+impl Worker {
+    fn join(grid: &mut Grid, session: u64) -> Self {
+        let capacity = Capacity {
+            cpu_milli: 1000,
+            ..Capacity::default()
+        };
+        grid.apply(C::OpenSession(OpenSession {
+            worker: format!("w{session}"),
+            capacity: Some(capacity),
+            ..OpenSession::default()
+        }));
+
+        Self {
+            session,
+            held: Vec::new(),
+            reported: 0,
+        }
+    }
+
+    /// Reports the ends of its oldest attempts, and returns the time that the rules took.
+    fn end_batch(&mut self, grid: &mut Grid) -> Duration {
+        let count = self.held.len().min(BATCH);
+        let report = Report {
+            first_sequence: self.reported + 1,
+            items: self.held.drain(..count).map(ended).collect(),
+        };
+        self.reported += count as u64;
+
+        let (applied, took) = grid.apply(C::WorkerReport(WorkerReport {
+            session: self.session,
+            report: Some(report),
+        }));
+        assert!(
+            matches!(&applied.outcomes[0], Ok(Outcome::Reported { verdicts, .. }) if verdicts.is_empty())
+        );
+        took
+    }
+}
+
 fn main() {
     let tasks: u64 = std::env::args()
         .nth(1)
@@ -74,17 +120,14 @@ fn main() {
         state: State::new(),
         index: 0,
     };
-    let capacity = Some(Capacity {
-        cpu_milli: 1000,
-        ..Capacity::default()
-    });
-    for worker in ["w1", "w2"] {
-        grid.apply(C::OpenSession(OpenSession {
-            worker: worker.to_owned(),
-            capacity,
-            ..OpenSession::default()
-        }));
-    }
+    let mut workers = [1, 2].map(|session| Worker::join(&mut grid, session));
+
+    submit_array(&mut grid, 2 * tasks);
+    time_tasks(&mut grid, &mut workers, tasks);
+    time_snapshot(&grid.state);
+}
+
+fn submit_array(grid: &mut Grid, tasks: u64) {
     let job = JobSubmission {
         resources: Some(Resources {
             cpu_milli: 1000,
@@ -92,60 +135,49 @@ fn main() {
         }),
         ranges: vec![IndexRange {
             first: 0,
-            last: 2 * tasks - 1,
+            last: tasks - 1,
             step: 1,
         }],
         is_array: true,
         ..JobSubmission::default()
     };
-    let (_, submitted) = grid.apply(C::SubmitJobs(SubmitJobs {
+
+    let (_, took) = grid.apply(C::SubmitJobs(SubmitJobs {
         jobs: vec![job],
         ..SubmitJobs::default()
     }));
-    println!("submit of {} tasks: {submitted:?}", 2 * tasks);
+    println!("submit of {tasks} tasks: {took:?}");
+}
 
-    let heard: BTreeSet<u64> = [1, 2].into();
-    let mut held: [Vec<AttemptKey>; 2] = Default::default();
-    let mut sequences = [0u64; 2];
+/// Plans, grants and ends tasks until at least `tasks` have ended.
+fn time_tasks(grid: &mut Grid, workers: &mut [Worker], tasks: u64) {
+    let heard: BTreeSet<u64> = workers.iter().map(|worker| worker.session).collect();
     let mut done = 0u64;
     let mut plans = 0u64;
-    let [mut planning, mut granting, mut ending] = [Duration::ZERO; 3];
+    let mut planning = Duration::ZERO;
+    let mut granting = Duration::ZERO;
+    let mut ending = Duration::ZERO;
+
     while done < tasks {
         let start = Instant::now();
         let planned = plan(&grid.state, &heard, &Cursor::default(), 100_000);
         planning += start.elapsed();
         plans += 1;
+
         if !planned.grants.is_empty() {
             let (applied, took) = grid.apply(C::GrantTasks(GrantTasks {
                 runs: planned.grants,
             }));
             granting += took;
-            for event in applied.events {
-                if let Event::Granted { session, key, .. } = event {
-                    held[session as usize - 1].push(key);
-                }
-            }
+            hand_out_grants(applied, workers);
         }
-        for worker in 0..2 {
-            let count = held[worker].len().min(BATCH);
-            let items: Vec<ReportItem> = held[worker].drain(..count).map(ended).collect();
-            let first_sequence = sequences[worker] + 1;
-            sequences[worker] += items.len() as u64;
-            done += items.len() as u64;
-            let report = Some(Report {
-                first_sequence,
-                items,
-            });
-            let (applied, took) = grid.apply(C::WorkerReport(WorkerReport {
-                session: worker as u64 + 1,
-                report,
-            }));
-            ending += took;
-            assert!(
-                matches!(&applied.outcomes[0], Ok(Outcome::Reported { verdicts, .. }) if verdicts.is_empty())
-            );
+
+        for worker in workers.iter_mut() {
+            ending += worker.end_batch(grid);
         }
+        done = workers.iter().map(|worker| worker.reported).sum();
     }
+
     let each = |total: Duration| total.as_secs_f64() * 1e6 / done as f64;
     println!("{done} ends, {plans} plans; microseconds a task:");
     println!(
@@ -154,16 +186,27 @@ fn main() {
         each(granting),
         each(ending)
     );
+}
 
+fn hand_out_grants(applied: Applied, workers: &mut [Worker]) {
+    for event in applied.events {
+        if let Event::Granted { session, key, .. } = event {
+            workers[session as usize - 1].held.push(key);
+        }
+    }
+}
+
+fn time_snapshot(state: &State) {
     let start = Instant::now();
-    let snapshot: Vec<_> = grid.state.encode().collect();
+    let snapshot: Vec<_> = state.encode().collect();
     let bytes: usize = snapshot.iter().map(|piece| piece.len()).sum();
     println!("snapshot: {bytes} bytes in {:?}", start.elapsed());
+
     let start = Instant::now();
     let restored = State::decode(snapshot).unwrap();
     println!(
         "restored in {:?}, digest {}",
         start.elapsed(),
-        restored.digest() == grid.state.digest()
+        restored.digest() == state.digest()
     );
 }

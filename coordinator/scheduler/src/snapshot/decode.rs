@@ -148,97 +148,61 @@ impl Reader {
             return Err(SnapshotError("written by a release with other rules"));
         }
         self.header = true;
+
         let state = &mut self.state;
         state.rules = header.rules_version;
         state.requests.by_owner = state.has(Feature::OwnerShares);
-        if header.history.is_some() != (state.has(Feature::History)) {
+
+        if header.history.is_some() != state.has(Feature::History) {
             return Err(SnapshotError("a history doesn't go with these rules"));
         }
-        state.history = header
-            .history
-            .map(read_history)
-            .transpose()?
-            .unwrap_or_default();
+        if let Some(history) = header.history {
+            state.history = read_history(history)?;
+        }
+
         if header.voter_memory_bytes > 0 && !state.has(Feature::MemoryLimit) {
             return Err(SnapshotError("a memory limit doesn't go with these rules"));
         }
         state.voter_memory_bytes = header.voter_memory_bytes;
-        if header.access.is_some() != (state.has(Feature::AccessControl)) {
+
+        if header.access.is_some() != state.has(Feature::AccessControl) {
             return Err(SnapshotError(
                 "what it says of access doesn't go with these rules",
             ));
         }
-        state.access = header
-            .access
-            .map(Access::read)
-            .transpose()?
-            .unwrap_or_default();
-        state.indexes.newest = header.removed_newest.into_iter().collect();
-        (state.index, state.time_ms, state.wall_ms) =
-            (header.index, header.time_ms, header.wall_ms);
+        if let Some(access) = header.access {
+            state.access = Access::read(access)?;
+        }
+
+        state.index = header.index;
+        state.time_ms = header.time_ms;
+        state.wall_ms = header.wall_ms;
         state.chain = hash_of(&header.digest)?;
         for mark in header.marks {
             state.marks.push((mark.index, hash_of(&mark.digest)?));
         }
-        state.queues = header
-            .queues
-            .into_iter()
-            .map(|queue| {
-                let limits = QueueLimits {
-                    max_running: queue.max_running,
-                    max_cpu_milli: queue.max_cpu_milli,
-                    max_memory_mib: queue.max_memory_mib,
-                    max_queued: queue.max_queued,
-                    max_gpus: queue.max_gpus,
-                };
-                let read = Queue {
-                    weight: queue.weight,
-                    paused: queue.paused,
-                    limits,
-                    draining: queue.draining,
-                    guarantee: queue.guarantee.unwrap_or_default(),
-                    placement: queue.placement(),
-                    policy: queue.preemption.map(Into::into).unwrap_or_default(),
-                    losses: Losses {
-                        evictions: queue.evictions,
-                        cpu_ms: queue.lost_cpu_ms,
-                    },
-                    may_evict: false,
-                    usage: usage_of(&queue.usage.unwrap_or_default()),
-                    recent: Runs {
-                        ends: queue.ends,
-                        run_ms: queue.run_ms,
-                    },
-                    reservation: queue.reservation.map(|kept| QueueReservation {
-                        job: kept.job_id,
-                        sessions: kept.sessions.into(),
-                    }),
-                    patience_ms: queue.patience_ms,
-                    quotas: Quotas::read(queue.quotas),
-                    load: Load::default(),
-                    owners: OrdMap::new(),
-                };
-                (Arc::from(queue.name), read)
-            })
-            .collect();
+
+        state.queues = header.queues.into_iter().map(read_queue).collect();
         state.note_evicting_queues();
-        let by_owner = state
-            .queues
-            .iter()
-            .filter(|(_, queue)| !queue.quotas.is_empty());
-        state.indexes.by_owner = by_owner.map(|(name, _)| name.clone()).collect();
+        for (name, queue) in &state.queues {
+            if !queue.quotas.is_empty() {
+                state.indexes.by_owner.insert(name.clone());
+            }
+        }
+
         state.pools = header.pools.into_iter().map(pools::read).collect();
         state.deleted_pools = header.deleted_pools.into_iter().map(pools::read).collect();
+        state.next_machine = header.machines.saturating_add(1);
+
+        let gang_reservations = header.gang_reservations.into_iter();
+        state.gang_reservations = gang_reservations.map(GangReservation::decode).collect();
         state.reservations = header.reservations.into();
-        state.gang_reservations = header
-            .gang_reservations
-            .into_iter()
-            .map(GangReservation::decode)
-            .collect();
+
         state.budgets = header.budgets.into_iter().collect();
         state.meter = header.meter.unwrap_or_default();
+
+        state.indexes.newest = header.removed_newest.into_iter().collect();
         state.last_legacy_job = header.last_legacy_job;
-        state.next_machine = header.machines.saturating_add(1);
         state.half_life_ms = header.half_life_ms;
         for license in header.licenses {
             let read = License {
@@ -535,6 +499,50 @@ impl Reader {
         }
         Ok(self.state)
     }
+}
+
+/// A queue with its name. Its load is derived later, from the jobs.
+fn read_queue(stored: state_header::Queue) -> (Arc<str>, Queue) {
+    let placement = stored.placement();
+    let limits = QueueLimits {
+        max_running: stored.max_running,
+        max_cpu_milli: stored.max_cpu_milli,
+        max_memory_mib: stored.max_memory_mib,
+        max_queued: stored.max_queued,
+        max_gpus: stored.max_gpus,
+    };
+    let losses = Losses {
+        evictions: stored.evictions,
+        cpu_ms: stored.lost_cpu_ms,
+    };
+    let recent = Runs {
+        ends: stored.ends,
+        run_ms: stored.run_ms,
+    };
+    let reservation = stored.reservation.map(|kept| QueueReservation {
+        job: kept.job_id,
+        sessions: kept.sessions.into(),
+    });
+
+    let queue = Queue {
+        weight: stored.weight,
+        paused: stored.paused,
+        limits,
+        draining: stored.draining,
+        guarantee: stored.guarantee.unwrap_or_default(),
+        placement,
+        policy: stored.preemption.map(Into::into).unwrap_or_default(),
+        losses,
+        may_evict: false,
+        usage: usage_of(&stored.usage.unwrap_or_default()),
+        recent,
+        reservation,
+        patience_ms: stored.patience_ms,
+        quotas: Quotas::read(stored.quotas),
+        load: Load::default(),
+        owners: OrdMap::new(),
+    };
+    (Arc::from(stored.name), queue)
 }
 
 fn usage_of(usage: &state_header::Usage) -> Usage {

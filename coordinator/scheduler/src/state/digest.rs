@@ -5,7 +5,7 @@ use bytes::BufMut;
 use crate::{
     Applied, Outcome, Rejection, ScheduleOutcome,
     job::{Job, Jobs},
-    state::outcome::{End, Event, SessionEnd, StreamDecision},
+    state::outcome::{End, Event, SessionEnd, StreamDecision, Verdict},
 };
 
 /// The digest after an entry, from the one before it.
@@ -115,10 +115,7 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
         }) => {
             put_number(bytes, 6, *applied_sequence);
             bytes.put_u8(u8::from(*gap));
-            for (sequence, verdict) in verdicts {
-                bytes.put_u64_le(*sequence);
-                bytes.put_u8(*verdict as u8);
-            }
+            put_verdicts(bytes, verdicts);
         }
         Ok(Outcome::Worker(name)) => put_name(bytes, 7, name),
         Ok(Outcome::Count(count)) => {
@@ -135,18 +132,8 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
         }) => {
             put_number(bytes, 13, *last);
             bytes.put_u8(u8::from(*whole));
-            for one in decided {
-                match one {
-                    StreamDecision::Jobs { first, count, job } => {
-                        bytes.put_u64_le(*first);
-                        bytes.put_u32_le(*count);
-                        bytes.put_u64_le(*job);
-                    }
-                    StreamDecision::Refused { sequence, refusal } => {
-                        bytes.put_u64_le(*sequence);
-                        bytes.put_i32_le(refusal.code);
-                    }
-                }
+            for decision in decided {
+                put_stream_decision(bytes, decision);
             }
         }
         Ok(Outcome::History) => bytes.put_u8(14),
@@ -184,6 +171,27 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
     }
 }
 
+fn put_verdicts(bytes: &mut Vec<u8>, verdicts: &[(u64, Verdict)]) {
+    for (sequence, verdict) in verdicts {
+        bytes.put_u64_le(*sequence);
+        bytes.put_u8(*verdict as u8);
+    }
+}
+
+fn put_stream_decision(bytes: &mut Vec<u8>, decision: &StreamDecision) {
+    match decision {
+        StreamDecision::Jobs { first, count, job } => {
+            bytes.put_u64_le(*first);
+            bytes.put_u32_le(*count);
+            bytes.put_u64_le(*job);
+        }
+        StreamDecision::Refused { sequence, refusal } => {
+            bytes.put_u64_le(*sequence);
+            bytes.put_i32_le(refusal.code);
+        }
+    }
+}
+
 fn put_attempt(bytes: &mut Vec<u8>, kind: u8, session: u64, key: &proto::v1::AttemptKey) {
     put_number(bytes, kind, session);
     bytes.put_u64_le(key.job_id);
@@ -208,10 +216,7 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
             put_attempt(bytes, 3, *session, key);
             bytes.put_u8(u8::from(*ahead));
             if let Some(resources) = resources {
-                bytes.put_u64_le(resources.cpu_milli);
-                bytes.put_u64_le(resources.memory_mib);
-                bytes.put_u32_le(resources.gpus);
-                bytes.put_u64_le(resources.scratch_gib);
+                put_resources(bytes, resources);
             }
         }
         Event::NodeStarts { session, key } => put_attempt(bytes, 60, *session, key),
@@ -230,13 +235,7 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
             bytes.put_i32_le(*cause as i32);
             bytes.put_i32_le(*exit_code);
             bytes.put_i32_le(*signal);
-            match end {
-                End::Succeeded => bytes.put_u8(1),
-                End::Publishing => bytes.put_u8(2),
-                End::Failed => bytes.put_u8(3),
-                End::Cancelled => bytes.put_u8(4),
-                End::Retried { not_before_ms } => put_number(bytes, 5, *not_before_ms),
-            }
+            put_end(bytes, end);
         }
         Event::KillAsked {
             session,
@@ -271,10 +270,7 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
         } => {
             put_number(bytes, 12, *session);
             put_text(bytes, worker);
-            match reason {
-                SessionEnd::Expired(reason) => put_name(bytes, 1, reason),
-                SessionEnd::Replaced(by) => put_number(bytes, 2, *by),
-            }
+            put_session_end(bytes, reason);
         }
         Event::BlobStored { hash } => {
             bytes.put_u8(13);
@@ -293,5 +289,29 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
             bytes.put_u8(14);
             bytes.put_slice(hash);
         }
+    }
+}
+
+fn put_resources(bytes: &mut Vec<u8>, resources: &proto::v1::Resources) {
+    bytes.put_u64_le(resources.cpu_milli);
+    bytes.put_u64_le(resources.memory_mib);
+    bytes.put_u32_le(resources.gpus);
+    bytes.put_u64_le(resources.scratch_gib);
+}
+
+fn put_end(bytes: &mut Vec<u8>, end: &End) {
+    match end {
+        End::Succeeded => bytes.put_u8(1),
+        End::Publishing => bytes.put_u8(2),
+        End::Failed => bytes.put_u8(3),
+        End::Cancelled => bytes.put_u8(4),
+        End::Retried { not_before_ms } => put_number(bytes, 5, *not_before_ms),
+    }
+}
+
+fn put_session_end(bytes: &mut Vec<u8>, reason: &SessionEnd) {
+    match reason {
+        SessionEnd::Expired(reason) => put_name(bytes, 1, reason),
+        SessionEnd::Replaced(by) => put_number(bytes, 2, *by),
     }
 }
