@@ -11,11 +11,8 @@ pub(crate) mod rejection;
 
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet, Vector};
-use proto::{
-    internal::{Command, Entry, command, state_header::Meter},
-    v1::Destination,
-};
+use imbl::{OrdMap, OrdSet};
+use proto::internal::{Command, Entry, command, state_header::Meter};
 
 use self::indexes::Indexes;
 use crate::{
@@ -23,8 +20,8 @@ use crate::{
     apply::Transition,
     job::Jobs,
     limits,
-    resources::{licenses::Licenses, pools::Pool, session::Session},
-    retention::{history::History, outbox::Outbox},
+    resources::{licenses::Licenses, pools::Pool, session::Sessions},
+    retention::{history::History, outbox::Outboxes},
     rules::OLDEST_RULES,
     sharing::{
         access::Access,
@@ -51,10 +48,7 @@ pub struct State {
     /// The marks, oldest first, at most [`limits::MARKS`].
     pub(crate) marks: Vec<(u64, [u8; 32])>,
     pub(crate) jobs: Jobs,
-    /// The live sessions, by id.
-    pub(crate) sessions: OrdMap<u64, Session>,
-    /// The worker of every session there ever was; that of session 1 comes first.
-    pub(crate) session_workers: Vector<Arc<str>>,
+    pub(crate) sessions: Sessions,
     pub(crate) queues: OrdMap<Arc<str>, Queue>,
     /// The half-life of fair-share usage, in log time.
     pub(crate) half_life_ms: u64,
@@ -75,8 +69,7 @@ pub struct State {
     pub(crate) history: History,
     /// The memory of the smallest voter, from which the limit of the state follows; 0: no limit.
     pub(crate) voter_memory_bytes: u64,
-    /// One for each destination, by its number.
-    pub(crate) outboxes: [Outbox; Destination::ALL.len()],
+    pub(crate) outboxes: Outboxes,
     pub(crate) schedules: Schedules,
     pub(crate) budgets: Budgets,
     pub(crate) meter: Meter,
@@ -99,8 +92,7 @@ impl State {
             chain: [0; 32],
             marks: Vec::new(),
             jobs: Jobs::default(),
-            sessions: OrdMap::new(),
-            session_workers: Vector::new(),
+            sessions: Sessions::default(),
             queues: OrdMap::unit(queue::DEFAULT.into(), Queue::new()),
             half_life_ms: limits::HALF_LIFE_MS,
             licenses: Licenses::default(),
@@ -115,7 +107,7 @@ impl State {
             blobs: Blobs::default(),
             history: History::default(),
             voter_memory_bytes: 0,
-            outboxes: Destination::ALL.map(Outbox::new),
+            outboxes: Outboxes::default(),
             schedules: Schedules::default(),
             budgets: Budgets::default(),
             meter: Meter::default(),
@@ -218,7 +210,7 @@ impl State {
     pub fn next_timer_ms(&self) -> Option<u64> {
         let backoff = self.indexes.timers.get_min().map(|(due, _, _)| *due);
         let deadline = self.indexes.deadlines.get_min().map(|(due, _, _)| *due);
-        let review = self.indexes.quarantines.get_min().map(|(due, _)| *due);
+        let review = self.sessions.next_review_ms();
         [
             backoff,
             deadline,

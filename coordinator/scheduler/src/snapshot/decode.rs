@@ -27,7 +27,7 @@ use crate::{
         licenses::{License, Licenses},
         pools,
         requirements::Requirements,
-        session::{Evidence, Health, Row, Session, SessionHoldings, WorkerDescriptor},
+        session::{Evidence, Health, Row, Session, SessionHoldings, Sessions, WorkerDescriptor},
         shape::Shape,
     },
     retention::owners::{Holdings, ONE_STREAM},
@@ -123,7 +123,7 @@ impl Reader {
             }
             Piece::Segments(segments) => self.segments(segments),
             Piece::Gone(gone) => self.gone(gone),
-            Piece::Outbox(outbox) => self.state.outbox_mut(outbox.destination()).read(outbox),
+            Piece::Outbox(outbox) => self.state.outboxes.read(outbox),
             Piece::Schedules(schedules) => self.state.read_schedules(schedules),
             Piece::Definitions(definitions) => {
                 self.state.read_definitions(definitions);
@@ -148,100 +148,61 @@ impl Reader {
             return Err(SnapshotError("written by a release with other rules"));
         }
         self.header = true;
+
         let state = &mut self.state;
         state.rules = header.rules_version;
         state.requests.by_owner = state.has(Feature::OwnerShares);
-        if header.history.is_some() != (state.has(Feature::History)) {
+
+        if header.history.is_some() != state.has(Feature::History) {
             return Err(SnapshotError("a history doesn't go with these rules"));
         }
-        state.history = header
-            .history
-            .map(read_history)
-            .transpose()?
-            .unwrap_or_default();
+        if let Some(history) = header.history {
+            state.history = read_history(history)?;
+        }
+
         if header.voter_memory_bytes > 0 && !state.has(Feature::MemoryLimit) {
             return Err(SnapshotError("a memory limit doesn't go with these rules"));
         }
         state.voter_memory_bytes = header.voter_memory_bytes;
-        if header.access.is_some() != (state.has(Feature::AccessControl)) {
+
+        if header.access.is_some() != state.has(Feature::AccessControl) {
             return Err(SnapshotError(
                 "what it says of access doesn't go with these rules",
             ));
         }
-        state.access = header
-            .access
-            .map(Access::read)
-            .transpose()?
-            .unwrap_or_default();
-        state.indexes.newest = header.removed_newest.into_iter().collect();
-        (state.index, state.time_ms, state.wall_ms) =
-            (header.index, header.time_ms, header.wall_ms);
+        if let Some(access) = header.access {
+            state.access = Access::read(access)?;
+        }
+
+        state.index = header.index;
+        state.time_ms = header.time_ms;
+        state.wall_ms = header.wall_ms;
         state.chain = hash_of(&header.digest)?;
         for mark in header.marks {
             state.marks.push((mark.index, hash_of(&mark.digest)?));
         }
-        state.queues = header
-            .queues
-            .into_iter()
-            .map(|queue| {
-                let limits = QueueLimits {
-                    max_running: queue.max_running,
-                    max_cpu_milli: queue.max_cpu_milli,
-                    max_memory_mib: queue.max_memory_mib,
-                    max_queued: queue.max_queued,
-                    max_gpus: queue.max_gpus,
-                };
-                let read = Queue {
-                    weight: queue.weight,
-                    paused: queue.paused,
-                    limits,
-                    draining: queue.draining,
-                    guarantee: queue.guarantee.unwrap_or_default(),
-                    placement: queue.placement(),
-                    policy: queue.preemption.map(Into::into).unwrap_or_default(),
-                    losses: Losses {
-                        evictions: queue.evictions,
-                        cpu_ms: queue.lost_cpu_ms,
-                    },
-                    may_evict: false,
-                    usage: usage_of(&queue.usage.unwrap_or_default()),
-                    recent: Runs {
-                        ends: queue.ends,
-                        run_ms: queue.run_ms,
-                    },
-                    reservation: queue.reservation.map(|kept| QueueReservation {
-                        job: kept.job_id,
-                        sessions: kept.sessions.into(),
-                    }),
-                    patience_ms: queue.patience_ms,
-                    quotas: Quotas::read(queue.quotas),
-                    load: Load::default(),
-                    owners: OrdMap::new(),
-                };
-                (Arc::from(queue.name), read)
-            })
-            .collect();
+
+        state.queues = header.queues.into_iter().map(read_queue).collect();
         state.note_evicting_queues();
-        let by_owner = state
-            .queues
-            .iter()
-            .filter(|(_, queue)| !queue.quotas.is_empty());
-        state.indexes.by_owner = by_owner.map(|(name, _)| name.clone()).collect();
+        for (name, queue) in &state.queues {
+            if !queue.quotas.is_empty() {
+                state.indexes.by_owner.insert(name.clone());
+            }
+        }
+
         state.pools = header.pools.into_iter().map(pools::read).collect();
         state.deleted_pools = header.deleted_pools.into_iter().map(pools::read).collect();
-        state.reservations = header.reservations.into();
-        state.gang_reservations = header
-            .gang_reservations
-            .into_iter()
-            .map(GangReservation::decode)
-            .collect();
-        header
-            .budgets
-            .into_iter()
-            .for_each(|budget| state.budgets.put(budget));
-        state.meter = header.meter.unwrap_or_default();
-        state.last_legacy_job = header.last_legacy_job;
         state.next_machine = header.machines.saturating_add(1);
+
+        let gang_reservations = header.gang_reservations.into_iter();
+        state.gang_reservations = gang_reservations.map(GangReservation::decode).collect();
+        state.reservations = header.reservations.into();
+
+        state.budgets = header.budgets.into_iter().collect();
+        state.meter = header.meter.unwrap_or_default();
+
+        state.indexes.newest = header.removed_newest.into_iter().collect();
+        state.last_legacy_job = header.last_legacy_job;
         state.half_life_ms = header.half_life_ms;
         for license in header.licenses {
             let read = License {
@@ -255,7 +216,7 @@ impl Reader {
 
     fn sessions(&mut self, sessions: StateSessions) -> Result<(), SnapshotError> {
         for worker in sessions.workers {
-            self.state.session_workers.push_back(worker.into());
+            self.state.sessions.restore_worker_name(worker.into());
         }
         for session in sessions.sessions {
             let state_sessions::Session {
@@ -264,10 +225,7 @@ impl Reader {
                 draining,
                 ..
             } = &session;
-            let position = usize::try_from(*id).ok().and_then(|id| id.checked_sub(1));
-            let worker = position
-                .and_then(|position| self.state.session_workers.get(position))
-                .cloned();
+            let worker = self.state.sessions.worker_name(*id);
             let worker = worker.ok_or(SnapshotError("a session without a worker"))?;
             let descriptor = WorkerDescriptor {
                 worker: worker.clone(),
@@ -309,14 +267,10 @@ impl Reader {
                 claims: session.claims.iter().map(Into::into).collect(),
                 holds: SessionHoldings::default(),
             };
-            if read.health.evidence.review_ms > 0 {
-                self.state
-                    .indexes
-                    .quarantines
-                    .insert((read.health.evidence.review_ms, *id));
-            }
-            self.state.indexes.workers.insert(worker, *id);
-            self.state.sessions.insert(*id, read);
+
+            let review_ms = session.evidence.as_ref().map(|stored| stored.review_ms);
+            let review_ms = review_ms.filter(|due_ms| *due_ms > 0);
+            self.state.sessions.restore(*id, read, review_ms);
         }
         Ok(())
     }
@@ -547,6 +501,50 @@ impl Reader {
     }
 }
 
+/// A queue with its name. Its load is derived later, from the jobs.
+fn read_queue(stored: state_header::Queue) -> (Arc<str>, Queue) {
+    let placement = stored.placement();
+    let limits = QueueLimits {
+        max_running: stored.max_running,
+        max_cpu_milli: stored.max_cpu_milli,
+        max_memory_mib: stored.max_memory_mib,
+        max_queued: stored.max_queued,
+        max_gpus: stored.max_gpus,
+    };
+    let losses = Losses {
+        evictions: stored.evictions,
+        cpu_ms: stored.lost_cpu_ms,
+    };
+    let recent = Runs {
+        ends: stored.ends,
+        run_ms: stored.run_ms,
+    };
+    let reservation = stored.reservation.map(|kept| QueueReservation {
+        job: kept.job_id,
+        sessions: kept.sessions.into(),
+    });
+
+    let queue = Queue {
+        weight: stored.weight,
+        paused: stored.paused,
+        limits,
+        draining: stored.draining,
+        guarantee: stored.guarantee.unwrap_or_default(),
+        placement,
+        policy: stored.preemption.map(Into::into).unwrap_or_default(),
+        losses,
+        may_evict: false,
+        usage: usage_of(&stored.usage.unwrap_or_default()),
+        recent,
+        reservation,
+        patience_ms: stored.patience_ms,
+        quotas: Quotas::read(stored.quotas),
+        load: Load::default(),
+        owners: OrdMap::new(),
+    };
+    (Arc::from(stored.name), queue)
+}
+
 fn usage_of(usage: &state_header::Usage) -> Usage {
     Usage {
         at_ms: usage.at_ms,
@@ -564,7 +562,7 @@ fn hold(
     record: &Record,
     job: &Job,
     queue: &mut Queue,
-    sessions: &mut OrdMap<u64, Session>,
+    sessions: &mut Sessions,
     licenses: &mut Licenses,
 ) -> Result<(), SnapshotError> {
     match &record.phase {
@@ -573,20 +571,10 @@ fn hold(
                 .get_mut(&lease.session)
                 .ok_or(SnapshotError("a lease without a session"))?;
             let shape = lease.shape(job.settings.shape());
-            if lease.has_exited {
-                session.holds.exited.insert((id, ordinal));
-            } else {
-                licenses.take(&job.settings.requirements.licenses);
-            }
-            session.holds.leases.insert((id, ordinal));
+            session.holds.restore_lease((id, ordinal), lease, &shape);
             queue.count(&job.settings.owner, |load| load.lease(&shape, lease.ahead));
-            if lease.ahead {
-                session
-                    .holds
-                    .ahead
-                    .insert((lease.granted_index, id, ordinal));
-            } else {
-                session.holds.used.add(&shape);
+            if !lease.has_exited {
+                licenses.take(&job.settings.requirements.licenses);
             }
         }
         Phase::Publishing(publication) => {
@@ -594,7 +582,7 @@ fn hold(
                 let session = sessions
                     .get_mut(&session)
                     .ok_or(SnapshotError("a publication without a session"))?;
-                session.holds.publications.insert((id, ordinal));
+                session.holds.add_publication((id, ordinal));
             }
         }
         Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) => {}

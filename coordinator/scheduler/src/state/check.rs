@@ -3,6 +3,8 @@
 mod budgets;
 mod definitions;
 mod gangs;
+mod jobs;
+mod tables;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,16 +13,12 @@ use std::{
 
 use crate::{
     State,
-    job::{Job, JobSettings, Phase, TaskPhase},
+    job::{Job, JobSettings},
     limits,
     resources::{session::SessionHoldings, shape::Shape},
-    retention::{
-        history::{kept_bytes, time_of_end},
-        memory::footprint,
-        owners::{Holdings, bytes_of},
-    },
+    retention::{memory::footprint, owners::Holdings},
     sharing::queue::Load,
-    state::indexes::{Bucket, QueuePosition, turn_of},
+    state::indexes::{Bucket, QueuePosition},
 };
 
 /// An invariant that doesn't hold: a bug.
@@ -34,7 +32,7 @@ pub struct Violation {
 }
 
 /// Fails with a violation unless the two are equal.
-fn equal<T: PartialEq + std::fmt::Debug>(
+pub(crate) fn equal<T: PartialEq + std::fmt::Debug>(
     invariant: &'static str,
     found: &T,
     expected: &T,
@@ -66,7 +64,7 @@ fn holds(
 /// Totals recomputed from the records, job by job.
 #[derive(Default)]
 struct RecomputedTotals {
-    sessions: BTreeMap<u64, SessionHoldings>,
+    sessions: BTreeMap<u64, RecomputedHoldings>,
     /// The loads, by queue and owner.
     loads: BTreeMap<(Arc<str>, Arc<str>), Load>,
     timers: BTreeSet<(u64, u64, u32)>,
@@ -90,6 +88,28 @@ struct RecomputedTotals {
     unended: u64,
     unpublished: u64,
     spec_bytes: u64,
+}
+
+/// A session's holdings, recomputed without the methods that keep them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct RecomputedHoldings {
+    used: Shape,
+    leases: BTreeSet<(u64, u32)>,
+    ahead: BTreeSet<(u64, u64, u32)>,
+    exited: BTreeSet<(u64, u32)>,
+    publications: BTreeSet<(u64, u32)>,
+}
+
+impl From<&SessionHoldings> for RecomputedHoldings {
+    fn from(holdings: &SessionHoldings) -> Self {
+        Self {
+            used: *holdings.used(),
+            leases: holdings.leases().iter().copied().collect(),
+            ahead: holdings.ahead().iter().copied().collect(),
+            exited: holdings.exited().iter().copied().collect(),
+            publications: holdings.publications().iter().copied().collect(),
+        }
+    }
 }
 
 impl State {
@@ -117,282 +137,32 @@ impl State {
         self.check_tables(&census)
     }
 
-    fn check_job(
-        &self,
-        id: u64,
-        job: &Job,
-        census: &mut RecomputedTotals,
-    ) -> Result<(), Violation> {
-        let counts = &job.counts;
-        let at = |what: &str| format!("job {id}: {what}: {counts:?}");
-        equal(
-            "a job's counts add up to its size",
-            &counts.total(),
-            &job.tasks.count(),
-        )?;
-        let places = job.tasks.census();
-        let by_counts = [
-            counts.pending,
-            counts.backoff + counts.grown + counts.active(),
-            counts.succeeded,
-            counts.failed,
-            counts.cancelled,
-            counts.skipped,
-            counts.blocked,
-        ];
-        holds(
-            "counts agree with the tasks' places",
-            places == by_counts,
-            || at(&format!("{places:?}")),
-        )?;
-        equal(
-            "a job has an end time exactly when it has ended",
-            &job.ended_ms.get().is_some(),
-            &job.ended(),
-        )?;
-        let ranges: u64 = job.ranges().iter().map(proto::v1::IndexRange::count).sum();
-        equal(
-            "a job has a task for each index",
-            &ranges,
-            &u64::from(job.tasks.count()),
-        )?;
-        let failed = job.failures().map_or(0, |failures| {
-            failures.groups.values().map(|group| group.count).sum()
-        });
-        equal("every failed task is in a group", &failed, &counts.failed)?;
-        let mut backoff = 0;
-        let mut leased = 0;
-        let mut running = 0;
-        let mut publishing = 0;
-        let load = census
-            .loads
-            .entry((job.settings.queue.clone(), job.settings.owner.clone()))
-            .or_default();
-        load.queued += u64::from(counts.queued());
-        let mut grown = 0;
-        for (due, which) in job.deadlines().into_iter().zip(0u8..) {
-            census.deadlines.extend(due.map(|due| (due, id, which)));
-        }
-        for (ordinal, record) in &job.records {
-            let place = job.tasks.place(*ordinal);
-            let newest = job.tasks.newest_attempt(*ordinal);
-            let which = || {
-                format!(
-                    "task {id}/{ordinal}: {record:?}, place {place:?}, newest end of attempt {newest}"
-                )
-            };
-            holds(
-                "attempt numbers rise",
-                record.attempt >= 1 && record.attempt <= job.highest_attempt,
-                which,
-            )?;
-            let in_line = matches!(record.phase, Phase::Pending) && record.memory_mib == 0;
-            let expected = if in_line {
-                TaskPhase::Pending
-            } else {
-                TaskPhase::Active
-            };
-            holds("records agree with places", place == expected, which)?;
-            holds(
-                "attempts are within their budgets",
-                u32::from(record.failures) <= job.settings.retries
-                    && record.lost <= limits::INFRASTRUCTURE_ATTEMPTS
-                    && record.requeues <= limits::REQUEUES,
-                which,
-            )?;
-            match &record.phase {
-                Phase::Pending if record.memory_mib > 0 => {
-                    grown += 1;
-                    let requirements = Arc::new(job.settings.requirements.grown(record.memory_mib));
-                    let bucket = self.indexes.bucket_for(&job.settings, requirements);
-                    census
-                        .grown
-                        .entry(bucket)
-                        .or_default()
-                        .insert((turn_of(&job.settings, id), *ordinal));
-                }
-                Phase::Pending => {}
-                Phase::Backoff { until_ms } => {
-                    backoff += 1;
-                    census.timers.insert((*until_ms, id, *ordinal));
-                }
-                Phase::Leased(lease) => {
-                    *if lease.start_ms.is_some() {
-                        &mut running
-                    } else {
-                        &mut leased
-                    } += 1;
-                    holds(
-                        "a leased attempt has not ended",
-                        record.attempt > newest,
-                        which,
-                    )?;
-                    let once = !job.settings.at_most_once
-                        || (!lease.ahead && job.facts(*ordinal).iter().all(|one| one.session == 0));
-                    holds(
-                        "a task to run at most once is neither leased ahead nor twice",
-                        once,
-                        which,
-                    )?;
-                    let shape = lease.shape(job.settings.shape());
-                    let session = census.sessions.entry(lease.session).or_default();
-                    session.leases.insert((id, *ordinal));
-                    load.lease(&shape, lease.ahead);
-                    if lease.has_exited {
-                        session.exited.insert((id, *ordinal));
-                    } else {
-                        for (name, count) in &job.settings.requirements.licenses {
-                            let in_use = census.licenses.entry((&**name).into()).or_default();
-                            *in_use += u64::from(*count);
-                        }
-                    }
-                    if lease.ahead {
-                        session.ahead.insert((lease.granted_index, id, *ordinal));
-                    } else {
-                        session.used.add(&shape);
-                    }
-                }
-                Phase::Ended(_) => running += 1,
-                Phase::Publishing(publication) => {
-                    publishing += 1;
-                    holds(
-                        "a publishing attempt has not ended",
-                        record.attempt > newest,
-                        which,
-                    )?;
-                    match publication.assigned {
-                        None => {
-                            census.orphans.insert((id, *ordinal));
-                        }
-                        Some((session, _)) => {
-                            let session = census.sessions.entry(session).or_default();
-                            session.publications.insert((id, *ordinal));
-                        }
-                    }
-                }
-            }
-        }
-        let by_records = [backoff, leased, running, publishing, grown];
-        let expected = [
-            counts.backoff,
-            counts.leased,
-            counts.running,
-            counts.publishing,
-            counts.grown,
-        ];
-        equal("counts agree with records", &by_records, &expected)?;
-        for edge in job.after() {
-            holds("a job waits for older ones", edge.job < id, || {
-                format!("job {id} waits for {}", edge.job)
-            })?;
-            census.dependents.insert((edge.job, id));
-            if edge.is_by_task() {
-                census.twins.insert((edge.job, id));
-            }
-        }
-        let by_task = job.waits_by_task();
-        holds(
-            "only tasks with twins wait for them",
-            by_task || counts.blocked == 0,
-            || at("blocked"),
-        )?;
-        holds(
-            "no child runs before its parents",
-            job.released || counts.active() == 0,
-            || at("not released"),
-        )?;
-        holds(
-            "a job is released when all it waits for is met",
-            job.released
-                == (job.not_before_ms().is_none()
-                    && job.after().iter().all(|one| one.met || one.is_by_task())),
-            || at("released"),
-        )?;
-        if job.ready() {
-            census
-                .ready
-                .entry(self.indexes.bucket(&job.settings))
-                .or_default()
-                .insert(turn_of(&job.settings, id));
-        }
-        census.jobs += 1;
-        census
-            .ended
-            .extend(time_of_end(self.rules, job).map(|ended| ((ended, id), kept_bytes(job))));
-        let owner = census.owners.entry(job.settings.owner.clone()).or_default();
-        owner.jobs += 1;
-        owner.tasks += u64::from(counts.unended());
-        owner.unpublished += u64::from(counts.publishing);
-        owner.job_bytes += bytes_of(job);
-        owner.output_tasks += if job.settings.requirements.has_outputs {
-            counts.unended().into()
-        } else {
-            0
-        };
-        let bytes = footprint::of_job(job);
-        *(if job.ended() {
-            &mut census.ended_bytes
-        } else {
-            &mut owner.memory_bytes
-        }) += bytes;
-        census.written_bytes += if self.history.is_written(id) {
-            bytes
-        } else {
-            0
-        };
-        if census.settings.insert(job.settings.clone()) {
-            owner.memory_bytes += footprint::of_settings(&job.settings);
-        }
-        if !job.ended() {
-            census
-                .open_by_owner
-                .insert((job.settings.owner.clone(), id));
-        }
-        let newest = census.newest.entry(job.settings.owner.clone()).or_default();
-        *newest = id.max(*newest);
-        for hash in job.extra.as_deref().map_or(&[][..], |extra| &extra.blobs) {
-            *census.blob_uses.entry(*hash).or_default() += 1;
-        }
-        census.unended += u64::from(counts.unended());
-        census.unpublished += u64::from(counts.publishing);
-        census.spec_bytes += job.text.spec().len() as u64;
-        Ok(())
-    }
-
     fn check_sessions(&self, census: &RecomputedTotals) -> Result<(), Violation> {
-        for (id, session) in &self.sessions {
+        for (id, session) in self.sessions.iter() {
             let expected = census.sessions.get(id).cloned().unwrap_or_default();
             equal(
                 "a session's holdings agree with the records",
-                &session.holds,
+                &RecomputedHoldings::from(&session.holds),
                 &expected,
             )?;
             let capacity = &session.descriptor.capacity;
             holds(
                 "no worker is over its capacity",
-                session.holds.used.fits(capacity),
-                || format!("session {id}: {:?} of {capacity:?}", session.holds.used),
+                session.holds.used().fits(capacity),
+                || format!("session {id}: {:?} of {capacity:?}", session.holds.used()),
             )?;
             holds(
                 "what is held ahead is bounded",
-                session.holds.ahead.len() <= limits::AHEAD,
+                session.holds.ahead().len() <= limits::AHEAD,
                 || format!("session {id}"),
             )?;
-            equal(
-                "a worker's name leads to its session",
-                &self.indexes.workers.get(&session.descriptor.worker),
-                &Some(id),
-            )?;
         }
-        equal(
-            "each live session has a worker",
-            &self.indexes.workers.len(),
-            &self.sessions.len(),
-        )?;
+        self.sessions.check()?;
+
         let dead = census
             .sessions
             .keys()
-            .find(|id| !self.sessions.contains_key(*id));
+            .find(|id| !self.sessions.is_live(**id));
         holds("no lease outlives its session", dead.is_none(), || {
             format!("session {dead:?}")
         })
@@ -424,16 +194,6 @@ impl State {
             "timers agree with back-offs",
             &indexes.timers.iter().copied().collect(),
             &census.timers,
-        )?;
-        let reviews = self
-            .sessions
-            .iter()
-            .map(|(id, session)| (session.health.evidence.review_ms, *id));
-        let reviews: BTreeSet<_> = reviews.filter(|(due, _)| *due > 0).collect();
-        equal(
-            "reviews agree with quarantines",
-            &indexes.quarantines.iter().copied().collect(),
-            &reviews,
         )?;
         equal(
             "deadlines agree with time limits",
@@ -584,154 +344,5 @@ impl State {
             )?;
         }
         Ok(())
-    }
-
-    fn check_tables(&self, census: &RecomputedTotals) -> Result<(), Violation> {
-        for (name, license) in &self.licenses.by_name {
-            let used = census.licenses.get(name).copied().unwrap_or_default();
-            equal(
-                "a license's use agrees with the leases",
-                &license.used,
-                &used,
-            )?;
-        }
-        let lost = census
-            .licenses
-            .keys()
-            .find(|name| !self.licenses.by_name.contains_key(*name));
-        holds("a license in use is known", lost.is_none(), || {
-            format!("{lost:?}")
-        })?;
-        for (name, queue) in &self.queues {
-            let of_it = census
-                .loads
-                .range((name.clone(), "".into())..)
-                .take_while(|((queue, _), _)| queue == name);
-            let owners: BTreeMap<Arc<str>, Load> = of_it
-                .filter(|(_, load)| **load != Load::default())
-                .map(|((_, owner), load)| (owner.clone(), *load))
-                .collect();
-            let found = queue
-                .owners
-                .iter()
-                .map(|(owner, load)| (owner.clone(), *load))
-                .collect();
-            equal(
-                "what owners have in a queue agrees with the jobs",
-                &found,
-                &owners,
-            )?;
-            let mut all = Load::default();
-            for load in owners.values() {
-                (all.queued, all.running) = (all.queued + load.queued, all.running + load.running);
-                all.ahead += load.ahead;
-                all.used.add(&load.used);
-            }
-            equal("a queue's load agrees with the jobs", &queue.load, &all)?;
-            equal(
-                "lines are parted where there are quotas",
-                &self.indexes.by_owner.contains(name),
-                &!queue.quotas.is_empty(),
-            )?;
-        }
-        let mut bytes = 0;
-        let mut unused = BTreeSet::new();
-        let mut owners = census.owners.clone();
-        for (hash, blob) in &self.blobs.stored {
-            equal(
-                "a blob's uses agree with the jobs",
-                &blob.uses,
-                &census.blob_uses.get(hash).copied().unwrap_or(0),
-            )?;
-            bytes += blob.data.len() as u64;
-            owners.entry(blob.owner.clone()).or_default().blob_bytes += blob.data.len() as u64;
-            if blob.uses == 0 {
-                unused.insert((blob.until_ms, *hash));
-            }
-        }
-        equal("blobs add up", &self.blobs.bytes, &bytes)?;
-        equal(
-            "unused blobs have a time",
-            &self.blobs.unused.iter().copied().collect(),
-            &unused,
-        )?;
-        let missing = census
-            .blob_uses
-            .keys()
-            .find(|hash| !self.blobs.stored.contains_key(*hash));
-        holds("a job's blobs are stored", missing.is_none(), || {
-            format!("{missing:?}")
-        })?;
-        let streams: BTreeSet<_> = self
-            .streams
-            .known
-            .iter()
-            .map(|(key, stream)| (stream.minute, *key))
-            .collect();
-        equal(
-            "streams agree with their order",
-            &self.streams.order.iter().copied().collect(),
-            &streams,
-        )?;
-        for stream in self.streams.known.values() {
-            owners.entry(stream.owner.clone()).or_default().streams += 1;
-            let mut next = stream
-                .answers
-                .first()
-                .map_or(stream.last + 1, |run| run.first);
-            for run in &stream.answers {
-                equal("the answers of a stream have no gap", &run.first, &next)?;
-                next += u64::from(run.count);
-            }
-            equal(
-                "the answers of a stream end with its last number",
-                &next,
-                &(stream.last + 1),
-            )?;
-        }
-        let held: BTreeMap<_, _> = self
-            .indexes
-            .owners
-            .by_name
-            .iter()
-            .map(|(name, held)| (name.clone(), *held))
-            .collect();
-        equal("what each owner has adds up", &held, &owners)?;
-        let counts: [fn(&Holdings) -> u64; 5] = [
-            |one| one.jobs,
-            |one| one.tasks,
-            |one| one.job_bytes,
-            |one| one.blob_bytes,
-            |one| one.streams,
-        ];
-        for count in counts {
-            let sum = owners.values().map(count).sum();
-            equal(
-                "what all owners have adds up",
-                &count(&self.indexes.owners.all),
-                &sum,
-            )?;
-        }
-        let ids = self.requests.order.values().map(imbl::Vector::len).sum();
-        equal(
-            "request ids agree with their order",
-            &self.requests.answers.len(),
-            &ids,
-        )?;
-        let total = self
-            .sessions
-            .values()
-            .fold(Shape::default(), |mut sum, session| {
-                sum.add(&session.holds.used);
-                sum
-            });
-        let queues = self
-            .queues
-            .values()
-            .fold(Shape::default(), |mut sum, queue| {
-                sum.add(&queue.load.used);
-                sum
-            });
-        equal("what queues use is what workers give", &queues, &total)
     }
 }

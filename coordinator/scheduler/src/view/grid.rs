@@ -1,6 +1,6 @@
 //! Queues, workers, sessions and blobs, as the rest of the grid sees them.
 
-use std::{ops::Bound, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::v1::{self, AttemptKey, Manifest, WorkerState};
@@ -114,8 +114,8 @@ impl State {
             leased_tasks: loads().map(|load| load.running).sum(),
             unpublished_outputs: self.indexes.owners.all.unpublished,
             memory: self.memory(),
-            unsent_ends: self.outboxes.each_ref().map(crate::Outbox::waiting),
-            dropped_ends: self.outboxes.each_ref().map(crate::Outbox::dropped),
+            unsent_ends: self.outboxes.waiting(),
+            dropped_ends: self.outboxes.dropped(),
             evictions: self
                 .queues
                 .values()
@@ -176,24 +176,16 @@ impl State {
 
     /// One worker.
     pub fn worker(&self, name: &str) -> Option<v1::Worker> {
-        let id = *self.indexes.workers.get(name)?;
-        self.sessions
-            .get(&id)
-            .map(|session| worker_view(id, session))
+        let (id, session) = self.sessions.of_worker(name)?;
+        Some(worker_view(id, session))
     }
 
     /// At most `most` workers whose names sort after `behind`, by name.
     pub fn workers(&self, behind: &str, most: usize) -> Vec<v1::Worker> {
-        let workers = self
-            .indexes
-            .workers
-            .range::<_, str>((Bound::Excluded(behind), Bound::Unbounded));
-        let session = |(_, id): (&Arc<str>, &u64)| {
-            self.sessions
-                .get(id)
-                .map(|session| worker_view(*id, session))
-        };
-        workers.filter_map(session).take(most).collect()
+        let sessions = self.sessions.named_after(behind).take(most);
+        sessions
+            .map(|(id, session)| worker_view(id, session))
+            .collect()
     }
 
     /// All sessions that live, by number.
@@ -216,12 +208,12 @@ impl State {
         let Some(session) = self.sessions.get(&session) else {
             return Vec::new();
         };
-        let mut instructions = Vec::with_capacity(session.holds.leases.len());
+        let mut instructions = Vec::with_capacity(session.holds.leases().len());
         for (job_id, ordinal) in session
             .holds
-            .leases
+            .leases()
             .iter()
-            .chain(&session.holds.publications)
+            .chain(session.holds.publications())
         {
             let Some(record) = self
                 .jobs
@@ -307,17 +299,13 @@ impl State {
 
     /// The jobs of which a worker's session holds attempts or publications, by number.
     pub fn jobs_held_by(&self, worker: &str) -> Vec<u64> {
-        let session = self
-            .indexes
-            .workers
-            .get(worker)
-            .and_then(|id| self.sessions.get(id));
-        let held = session.into_iter().flat_map(|session| {
+        let session = self.sessions.of_worker(worker);
+        let held = session.into_iter().flat_map(|(_, session)| {
             session
                 .holds
-                .leases
+                .leases()
                 .iter()
-                .chain(&session.holds.publications)
+                .chain(session.holds.publications())
         });
         let mut jobs: Vec<u64> = held.map(|(job, _)| *job).collect();
         jobs.sort_unstable();
@@ -333,14 +321,14 @@ impl State {
 
     /// The owner of the job of an attempt, if the worker of that name holds its lease now.
     pub fn owner_leased_to(&self, worker: &str, key: &AttemptKey) -> Option<&str> {
-        let session = self.indexes.workers.get(worker)?;
+        let session = self.sessions.id_of(worker)?;
         let job = self.jobs.get(key.job_id)?;
         let lease = job
             .records
             .get(&key.ordinal)
             .filter(|record| record.attempt == key.attempt)?
             .lease()?;
-        (lease.session == *session).then_some(&*job.settings.owner)
+        (lease.session == session).then_some(&*job.settings.owner)
     }
 
     /// A blob, by its BLAKE3.
@@ -438,7 +426,7 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
 
 fn worker_view(id: u64, session: &Session) -> v1::Worker {
     let descriptor = &session.descriptor;
-    let idle = session.holds.leases.is_empty() && session.holds.publications.is_empty();
+    let idle = session.holds.is_empty();
     let quarantined = session.health.quarantined.as_ref();
     let (state, reason) = match (
         &session.draining,
@@ -480,7 +468,7 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         capacity: Some(descriptor.capacity.into()),
         free: Some(session.free().into()),
         // Leases held ahead of need don't run yet.
-        running: (session.holds.leases.len() - session.holds.ahead.len()) as u64,
+        running: (session.holds.leases().len() - session.holds.ahead().len()) as u64,
         join_time: Some(timestamp(descriptor.opened_ms)),
         reason: reasons.join("; "),
         session: id,
