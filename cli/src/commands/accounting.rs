@@ -32,40 +32,50 @@ pub async fn run(Verb::Load: Verb, context: &Context) -> Result<(), Failure> {
         0,
         "{spinner} {human_pos} rows loaded",
     );
+
     let mut report = LoadReport::default();
-    let mut refusal = None;
+    let mut first_refusal = None;
     let mut next = Some(LoadAccountingRequest::default());
     while let Some(request) = next {
         let page = grid.cluster().load_accounting(request).await?;
+
         report.jobs += page.jobs;
         report.tasks += page.tasks;
         report.refused_rows += page.refused_rows;
-        refusal = refusal.or((page.refused_rows > 0).then_some(page.refusal));
+        if page.refused_rows > 0 && first_refusal.is_none() {
+            first_refusal = Some(page.refusal);
+        }
+
         next = page.next;
         bar.set_position(report.jobs + report.tasks);
     }
     bar.finish_and_clear();
+
     context
         .output
-        .one(&report, &report.jobs.to_string(), || match report.tasks {
-            0 => format!("loaded {}", counted(report.jobs, "job")),
-            tasks => format!(
-                "loaded {} and {}",
-                counted(report.jobs, "job"),
-                counted(tasks, "task")
-            ),
-        })?;
-    let Some(refusal) = refusal else {
-        return Ok(());
-    };
-    let message = format!(
-        "the database refused {}: {refusal}",
-        counted(report.refused_rows, "row")
-    );
-    Err(Failure::new(
+        .one(&report, &report.jobs.to_string(), || report.summary())?;
+    match first_refusal {
+        Some(refusal) => Err(rows_refused(report.refused_rows, &refusal)),
+        None => Ok(()),
+    }
+}
+
+impl LoadReport {
+    fn summary(&self) -> String {
+        let jobs = counted(self.jobs, "job");
+        match self.tasks {
+            0 => format!("loaded {jobs}"),
+            tasks => format!("loaded {jobs} and {}", counted(tasks, "task")),
+        }
+    }
+}
+
+fn rows_refused(count: u64, refusal: &str) -> Failure {
+    let message = format!("the database refused {}: {refusal}", counted(count, "row"));
+    Failure::new(
         Code::FailedPrecondition,
         ErrorReason::AccountingFailed,
         message,
     )
-    .hint("change the table's constraints or triggers, and load again"))
+    .hint("change the table's constraints or triggers, and load again")
 }

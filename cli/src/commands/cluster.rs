@@ -183,73 +183,26 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
         Verb::Add { name } => change(name, Change::Add, ADDED_MESSAGE, context).await,
         Verb::Replace { name } => change(name, Change::Replace, REPLACED_MESSAGE, context).await,
         Verb::Remove { name } => change(name, Change::Remove, "was removed", context).await,
-        Verb::Backup(Backups::Now) | Verb::Snapshot => {
-            let made = context
-                .grid()?
-                .cluster()
-                .create_backup(CreateBackupRequest {})
-                .await?;
-            let backup = Backup::from(&made);
-            context.output.one(&backup, &made.url, || made.url.clone())
-        }
-        Verb::Backup(Backups::Ls) => {
-            let answer = context
-                .grid()?
-                .cluster()
-                .backups(ListBackupsRequest {})
-                .await?;
-            context
-                .output
-                .rows(&answer.backups.iter().map(Backup::from).collect::<Vec<_>>())
-        }
+
+        Verb::Backup(Backups::Now) | Verb::Snapshot => create_backup(context).await,
+        Verb::Backup(Backups::Ls) => list_backups(context).await,
         Verb::History { keep, keep_jobs } => history(keep, keep_jobs, context).await,
         Verb::Owners => owners(context).await,
-        Verb::Revoke { subject: None, .. } => {
-            let answer = context
-                .grid()?
-                .identities()
-                .revocations(ListRevocationsRequest {})
-                .await?;
-            context.output.rows(
-                &answer
-                    .revocations
-                    .iter()
-                    .map(Revoked::from)
-                    .collect::<Vec<_>>(),
-            )
-        }
+
         Verb::Revoke {
-            subject: Some(subject),
+            subject,
             lift,
             force,
-        } => {
-            let request = SetRevocationRequest {
-                subject: subject.clone(),
-                lifted: lift,
-                force,
-                ..SetRevocationRequest::default()
-            };
-            context.grid()?.identities().set_revocation(request).await?;
-            context.note(&format!(
-                "`{subject}` is {}",
-                if lift { "no longer revoked" } else { "revoked" }
-            ));
-            Ok(())
-        }
+        } => match subject {
+            Some(subject) => set_revocation(&subject, lift, force, context).await,
+            None => list_revocations(context).await,
+        },
         Verb::Audit { since, owner } => audit::run(since, owner, context).await,
+
         Verb::Bootstrap { single } => bootstrap::run(single, context).await,
         Verb::Accept => bootstrap::accept(context).await,
-        Verb::ConfirmActive => {
-            context
-                .grid()?
-                .cluster()
-                .confirm_active(ConfirmActiveRequest {})
-                .await?;
-            context.note(
-                "confirmed that this cluster is the active one; writes resume within seconds",
-            );
-            Ok(())
-        }
+        Verb::ConfirmActive => confirm_active(context).await,
+
         Verb::InitCa { out } => written(authority::init_ca(&out), context),
         Verb::IssueCert {
             ca,
@@ -259,12 +212,64 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             out,
         } => {
             let out = out.unwrap_or_else(|| ca.clone());
-            written(
-                authority::issue_cert(&ca, role, &name, &hosts, &out),
-                context,
-            )
+            let files = authority::issue_cert(&ca, role, &name, &hosts, &out);
+            written(files, context)
         }
     }
+}
+
+async fn create_backup(context: &Context) -> Result<(), Failure> {
+    let grid = context.grid()?;
+    let made = grid.cluster().create_backup(CreateBackupRequest {}).await?;
+
+    let backup = Backup::from(&made);
+    context.output.one(&backup, &made.url, || made.url.clone())
+}
+
+async fn list_backups(context: &Context) -> Result<(), Failure> {
+    let grid = context.grid()?;
+    let answer = grid.cluster().backups(ListBackupsRequest {}).await?;
+
+    let rows: Vec<Backup> = answer.backups.iter().map(Backup::from).collect();
+    context.output.rows(&rows)
+}
+
+async fn set_revocation(
+    subject: &str,
+    lift: bool,
+    force: bool,
+    context: &Context,
+) -> Result<(), Failure> {
+    let request = SetRevocationRequest {
+        subject: subject.to_owned(),
+        lifted: lift,
+        force,
+        ..SetRevocationRequest::default()
+    };
+    context.grid()?.identities().set_revocation(request).await?;
+
+    let state = if lift { "no longer revoked" } else { "revoked" };
+    context.note(&format!("`{subject}` is {state}"));
+    Ok(())
+}
+
+async fn list_revocations(context: &Context) -> Result<(), Failure> {
+    let grid = context.grid()?;
+    let answer = grid
+        .identities()
+        .revocations(ListRevocationsRequest {})
+        .await?;
+
+    let rows: Vec<Revoked> = answer.revocations.iter().map(Revoked::from).collect();
+    context.output.rows(&rows)
+}
+
+async fn confirm_active(context: &Context) -> Result<(), Failure> {
+    let request = ConfirmActiveRequest {};
+    context.grid()?.cluster().confirm_active(request).await?;
+
+    context.note("confirmed that this cluster is the active one; writes resume within seconds");
+    Ok(())
 }
 
 /// Says which files were written.

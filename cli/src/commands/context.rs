@@ -53,43 +53,49 @@ pub enum Verb {
 
 /// Shows and changes which configuration is followed. No grid is asked.
 pub fn run(verb: Verb, globals: &Globals) -> Result<(), Failure> {
-    let note = |text: &str| terminal::note(globals.quiet, text);
-    match verb {
-        Verb::Ls => {
-            let listed = origins::contexts(globals)?;
-            Formatter::new(globals.output).rows(&listed)?;
-            if listed.is_empty() {
-                note(
-                    "no contexts; create one with `millgrid login`, `millgrid context add` or `millgrid dev`",
-                );
-            }
-        }
-        Verb::Use { name } => {
-            contexts::set_current(&file_with(&name)?, &name)?;
-            note(&format!("switched to context `{name}`"));
-            let holds = origins::contexts(globals)?
-                .iter()
-                .any(|one| one.current && one.name == name);
-            if !holds || given(&globals.endpoint).is_some() {
-                note(
-                    "an environment variable or `.millgrid.toml` overrides it here: see `millgrid config explain`",
-                );
-            }
-        }
+    let done = match verb {
+        Verb::Ls => return list(globals),
+        Verb::Use { name } => return switch_to(&name, globals),
         Verb::Add { name, queue } => {
             add(&name, queue, globals)?;
-            note(&format!(
-                "the context `{name}` was added; next: millgrid context use {name}"
-            ));
+            format!("the context `{name}` was added; next: millgrid context use {name}")
         }
         Verb::Rm { name } => {
             contexts::remove(&file_with(&name)?, &name)?;
-            note(&format!("the context `{name}` was removed"));
+            format!("the context `{name}` was removed")
         }
         Verb::Trust => {
             config::trust(Path::new(config::project::FILE))?;
-            note("`.millgrid.toml` in this directory is trusted until its grid settings change");
+            "`.millgrid.toml` in this directory is trusted until its grid settings change"
+                .to_owned()
         }
+    };
+
+    terminal::note(globals.quiet, &done);
+    Ok(())
+}
+
+fn list(globals: &Globals) -> Result<(), Failure> {
+    let listed = origins::contexts(globals)?;
+    Formatter::new(globals.output).rows(&listed)?;
+
+    if listed.is_empty() {
+        let note = "no contexts; create one with `millgrid login`, `millgrid context add` or `millgrid dev`";
+        terminal::note(globals.quiet, note);
+    }
+    Ok(())
+}
+
+fn switch_to(name: &str, globals: &Globals) -> Result<(), Failure> {
+    contexts::set_current(&file_with(name)?, name)?;
+    terminal::note(globals.quiet, &format!("switched to context `{name}`"));
+
+    let listed = origins::contexts(globals)?;
+    let is_current = listed.iter().any(|one| one.current && one.name == name);
+    let is_overridden = !is_current || given(&globals.endpoint).is_some();
+    if is_overridden {
+        let note = "an environment variable or `.millgrid.toml` overrides it here: see `millgrid config explain`";
+        terminal::note(globals.quiet, note);
     }
     Ok(())
 }
@@ -117,56 +123,69 @@ fn file_with(name: &str) -> Result<PathBuf, Failure> {
 }
 
 fn add(name: &str, queue: Option<String>, globals: &Globals) -> Result<(), Failure> {
-    let is_plain = name.starts_with(char::is_alphanumeric)
-        && name
-            .chars()
-            .all(|it| it.is_alphanumeric() || "-_.@".contains(it));
-    if !is_plain || name == config::DEV_CONTEXT {
-        return Err(
-            Failure::usage("", format!("`{name}` is not a valid context name")).hint(
-                "use letters, digits, `-`, `_`, `.` and `@`; `dev` belongs to `millgrid dev`",
-            ),
-        );
+    if !is_valid_name(name) {
+        let message = format!("`{name}` is not a valid context name");
+        let hint = "use letters, digits, `-`, `_`, `.` and `@`; `dev` belongs to `millgrid dev`";
+        return Err(Failure::usage("", message).hint(hint));
     }
+
     let file = own_file()?;
-    if contexts::names(&file)?.iter().any(|known| known == name) {
-        return Err(
-            Failure::conflict(format!("context `{name}` already exists")).hint(format!(
-                "choose another name, or remove it with `millgrid context rm {name}`"
-            )),
-        );
+    let is_taken = contexts::names(&file)?.iter().any(|known| known == name);
+    if is_taken {
+        let hint = format!("choose another name, or remove it with `millgrid context rm {name}`");
+        return Err(Failure::conflict(format!("context `{name}` already exists")).hint(hint));
     }
-    let wrong = |message: String| {
-        Failure::usage("endpoint", message).hint("write `--endpoint https://HOST:7070`")
-    };
-    let urls = given(&globals.endpoint)
-        .ok_or_else(|| wrong("a context needs an endpoint".to_owned()))?
-        .split(',')
-        .map(str::trim);
-    let is_https = |url: &&str| {
-        url.parse::<Uri>()
-            .is_ok_and(|url| url.scheme_str() == Some("https"))
-    };
-    if let Some(url) = urls
-        .clone()
-        .find(|url| !is_https(url) && url.parse::<tunnel::Target>().is_err())
-    {
-        return Err(wrong(format!("`{url}` is not an https URL")));
-    }
+
     let mut keys = Table::new();
-    keys["endpoints"] = value(urls.collect::<Array>());
+    keys["endpoints"] = value(endpoints(globals)?);
     for (option, path) in [
         ("ca", &globals.ca),
         ("cert", &globals.cert),
         ("key", &globals.key),
     ] {
-        let Some(path) = given(path) else { continue };
-        // Links are kept: whatever renews a certificate may point them elsewhere.
-        let absolute = fs::metadata(path).and_then(|_| path::absolute(path));
-        let absolute =
-            absolute.map_err(|error| Failure::file(&format!("read --{option}"), path, &error))?;
-        keys[option] = value(absolute.display().to_string());
+        if let Some(path) = given(path) {
+            keys[option] = value(absolute_path(option, path)?);
+        }
     }
     keys.extend(queue.map(|queue| ("queue", queue)));
+
     contexts::add(&file, name, keys)
+}
+
+fn is_valid_name(name: &str) -> bool {
+    let is_allowed = |letter: char| letter.is_alphanumeric() || "-_.@".contains(letter);
+    let is_plain = name.starts_with(char::is_alphanumeric) && name.chars().all(is_allowed);
+
+    is_plain && name != config::DEV_CONTEXT
+}
+
+/// The URLs of `--endpoint`, each of which must be an https URL or a tunnel.
+fn endpoints(globals: &Globals) -> Result<Array, Failure> {
+    const HINT: &str = "write `--endpoint https://HOST:7070`";
+    let Some(text) = given(&globals.endpoint) else {
+        return Err(Failure::usage("endpoint", "a context needs an endpoint").hint(HINT));
+    };
+
+    let urls: Vec<&str> = text.split(',').map(str::trim).collect();
+    for url in &urls {
+        if !is_https(url) && url.parse::<tunnel::Target>().is_err() {
+            let message = format!("`{url}` is not an https URL");
+            return Err(Failure::usage("endpoint", message).hint(HINT));
+        }
+    }
+    Ok(urls.into_iter().collect())
+}
+
+fn is_https(url: &str) -> bool {
+    url.parse::<Uri>()
+        .is_ok_and(|url| url.scheme_str() == Some("https"))
+}
+
+/// The absolute path of the file that an option names, which must exist.
+fn absolute_path(option: &str, path: &Path) -> Result<String, Failure> {
+    // Links are kept: whatever renews a certificate may point them elsewhere.
+    match fs::metadata(path).and_then(|_| path::absolute(path)) {
+        Ok(absolute) => Ok(absolute.display().to_string()),
+        Err(error) => Err(Failure::file(&format!("read --{option}"), path, &error)),
+    }
 }

@@ -86,48 +86,56 @@ struct LoginInputs {
 
 /// Exchanges a proof for a certificate, and writes it into a context.
 pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
-    let shown = Credential::read(args)?;
-    let name = context_to_write(context, &shown);
-    let folder = CredentialDirectory::of(&name)?;
+    let credential = Credential::read(args)?;
+    let name = context_to_write(context, &credential);
+    let directory = CredentialDirectory::of(&name)?;
     let key = client::new_key();
-    let timeout = context.globals.timeout.unwrap_or(client::DEFAULT_TIMEOUT);
-    let nobody = |endpoints: &[String], ca_pem: &str| client::Settings {
-        timeout,
-        ..client::Settings::of_nobody(endpoints.to_vec(), ca_pem.as_bytes().to_vec())
-    };
-    let way = match shown {
+
+    let inputs = match credential {
         Credential::Token(token) => LoginInputs {
             endpoints: token.endpoints().to_vec(),
             ca_pem: token.ca_pem(),
             proof: token.proof(""),
         },
-        shown => by_others(context, &key, &shown, nobody).await?,
+        credential => by_others(context, &key, &credential).await?,
     };
-    let urls = context.config.dialable(&way.endpoints)?;
-    let issued = client::obtain(nobody(&urls, &way.ca_pem), &key, Some(way.proof)).await?;
-    for (file, text) in [
-        ("ca.pem", &way.ca_pem),
-        ("key.pem", &key),
-        ("cert.pem", &issued.chain),
-    ] {
-        contexts::write_private(&folder.file(file), text)?;
-    }
-    let written = contexts::ContextFields {
-        endpoints: way.endpoints,
-        ca: folder.file("ca.pem"),
-        cert: folder.file("cert.pem"),
-        key: folder.file("key.pem"),
+    let settings = anonymous_settings(context, &inputs.endpoints, &inputs.ca_pem)?;
+    let issued = client::obtain(settings, &key, Some(inputs.proof)).await?;
+
+    let fields = contexts::ContextFields {
+        endpoints: inputs.endpoints,
+        ca: directory.file("ca.pem"),
+        cert: directory.file("cert.pem"),
+        key: directory.file("key.pem"),
     };
+    contexts::write_private(&fields.ca, &inputs.ca_pem)?;
+    contexts::write_private(&fields.key, &key)?;
+    contexts::write_private(&fields.cert, &issued.chain)?;
+
     let file = config::user_file().ok_or_else(|| {
         Failure::local("there is no HOME any more").hint("set HOME to a directory that you own")
     })?;
-    contexts::write(&file, &name, &written, true)?;
+    contexts::write(&file, &name, &fields, true)?;
+
     let until = local(moment(issued.expire_time));
     context.note(&format!(
         "you are {} until {until}, renewed when used; the context `{name}` is used from now on",
         issued.name
     ));
     Ok(())
+}
+
+/// The settings of a client that has no certificate yet.
+fn anonymous_settings(
+    context: &Context,
+    endpoints: &[String],
+    ca_pem: &str,
+) -> Result<client::Settings, Failure> {
+    let urls = context.config.dialable(endpoints)?;
+    Ok(client::Settings {
+        timeout: context.globals.timeout.unwrap_or(client::DEFAULT_TIMEOUT),
+        ..client::Settings::of_nobody(urls, ca_pem.as_bytes().to_vec())
+    })
 }
 
 /// A login that names no grid renews the current context, if a login made that. The default one may be another grid's.
@@ -187,64 +195,72 @@ impl Credential {
 async fn by_others(
     context: &Context,
     key: &str,
-    shown: &Credential,
-    nobody: impl Fn(&[String], &str) -> client::Settings,
+    credential: &Credential,
 ) -> Result<LoginInputs, Failure> {
     let endpoints = context.config.endpoints.clone();
-    let ca = context.config.ca.as_ref().filter(|_| !endpoints.is_empty()).ok_or_else(|| {
-        Failure::usage("token", "no grid is specified").hint(
-            "give a token, made by `millgrid token create --role submitter`; or name the grid with `--endpoint` and `--ca`",
-        )
-    })?;
+    let ca = match &context.config.ca {
+        Some(ca) if !endpoints.is_empty() => ca,
+        _ => {
+            let hint = "give a token, made by `millgrid token create --role submitter`; or name the grid with `--endpoint` and `--ca`";
+            return Err(Failure::usage("token", "no grid is specified").hint(hint));
+        }
+    };
     let ca_pem =
         files::read_settings_text(ca).map_err(|error| Failure::file("read", ca, &error))?;
-    let door = client::door(nobody(&context.config.dialable(&endpoints)?, &ca_pem)).await?;
+
+    let settings = anonymous_settings(context, &endpoints, &ca_pem)?;
+    let door = client::door(settings).await?;
     let binding = client::binding(&door, key)?;
-    let closed = |how: &str| {
-        Failure::conflict(format!("this grid doesn't accept logins by {how}"))
-            .hint("ask an admin for a token")
-    };
-    let proof = match shown {
+
+    let proof = match credential {
         Credential::IdToken(id_token) => Proof::Oidc(OidcProof {
             id_token: id_token.clone(),
         }),
-        Credential::Aws if door.aws_region.is_empty() => return Err(closed("AWS")),
-        Credential::Aws => {
-            let signed =
-                millgrid_aws::prove_caller(&door.aws_region, &door.aws_sts_host, &binding).await;
-            let millgrid_aws::CallerProof {
-                date,
-                authorization,
-                session_token,
-                host,
-            } = signed.map_err(|not_proven| {
-                Failure::denied(not_proven.to_string())
-                    .hint("check your credentials with `aws sts get-caller-identity`")
-            })?;
-            Proof::Aws(AwsProof {
-                date,
-                authorization,
-                session_token,
-                host,
-            })
-        }
-        _ if door.oidc_client_id.is_empty() => return Err(closed("signing in")),
-        _ => {
-            let alias = if let Credential::Nothing(alias) = shown {
-                alias.as_deref()
-            } else {
-                None
-            };
-            let id_token =
-                oidc::id_token(&provider_of(&door, alias)?, &binding, Browser::find()).await?;
-            Proof::Oidc(OidcProof { id_token })
-        }
+        Credential::Aws => prove_aws_identity(&door, &binding).await?,
+        Credential::Nothing(alias) => sign_in(&door, alias.as_deref(), &binding).await?,
+        Credential::Token(_) => unreachable!("a token is its own proof"),
     };
     Ok(LoginInputs {
         endpoints,
         ca_pem,
         proof,
     })
+}
+
+/// Signs a request with the user's AWS credentials, from which the grid learns their identity.
+async fn prove_aws_identity(door: &Door, binding: &str) -> Result<Proof, Failure> {
+    if door.aws_region.is_empty() {
+        return Err(method_not_accepted("AWS"));
+    }
+
+    let signed = millgrid_aws::prove_caller(&door.aws_region, &door.aws_sts_host, binding)
+        .await
+        .map_err(|not_proven| {
+            Failure::denied(not_proven.to_string())
+                .hint("check your credentials with `aws sts get-caller-identity`")
+        })?;
+    Ok(Proof::Aws(AwsProof {
+        date: signed.date,
+        authorization: signed.authorization,
+        session_token: signed.session_token,
+        host: signed.host,
+    }))
+}
+
+/// Lets the user sign in at the identity provider of this alias, or at the default one.
+async fn sign_in(door: &Door, alias: Option<&str>, binding: &str) -> Result<Proof, Failure> {
+    if door.oidc_client_id.is_empty() {
+        return Err(method_not_accepted("signing in"));
+    }
+
+    let provider = provider_of(door, alias)?;
+    let id_token = oidc::id_token(&provider, binding, Browser::find()).await?;
+    Ok(Proof::Oidc(OidcProof { id_token }))
+}
+
+fn method_not_accepted(method: &str) -> Failure {
+    Failure::conflict(format!("this grid doesn't accept logins by {method}"))
+        .hint("ask an admin for a token")
 }
 
 /// The identity provider of this alias, or the default one.

@@ -183,34 +183,35 @@ impl Change {
             gpus: self.gpus.unwrap_or_default(),
             scratch_gib: self.scratch.unwrap_or_default(),
         });
-        let idle = self.idle.and_then(Idle::time).map(proto_duration);
-        let boot = self.boot.map(proto_duration);
-        let price = |(instance_type, micros): &(String, Option<u64>)| {
-            Some(MachinePrice {
-                instance_type: instance_type.clone(),
-                micros_an_hour: (*micros)?,
-            })
-        };
-        let groups = self.group.clone();
-        let prices = self.price.iter().filter_map(price).collect();
-        let removed = self.price.iter().filter(|(_, micros)| micros.is_none());
+
+        let mut prices = Vec::new();
+        let mut removed_prices = Vec::new();
+        for (instance_type, micros) in self.price.iter().cloned() {
+            match micros {
+                Some(micros_an_hour) => prices.push(MachinePrice {
+                    instance_type,
+                    micros_an_hour,
+                }),
+                None => removed_prices.push(instance_type),
+            }
+        }
+
+        let changes_auto_prices = self.auto_prices || self.no_auto_prices;
+        // A limit without a name takes the pool out of its shared limit.
+        let no_limit = self.no_shared_limit.then(SharedLimit::default);
+
         PoolSettings {
             min: self.min,
             max: self.max,
-            idle,
+            idle: self.idle.and_then(Idle::time).map(proto_duration),
             auto_idle: self.idle == Some(Idle::Auto),
-            boot,
+            boot: self.boot.map(proto_duration),
             machine,
-            groups,
+            groups: self.group.clone(),
             prices,
-            removed_prices: removed
-                .map(|(instance_type, _)| instance_type.clone())
-                .collect(),
-            auto_prices: (self.auto_prices || self.no_auto_prices).then_some(self.auto_prices),
-            shared_limit: self
-                .shared_limit
-                .clone()
-                .or(self.no_shared_limit.then(SharedLimit::default)),
+            removed_prices,
+            auto_prices: changes_auto_prices.then_some(self.auto_prices),
+            shared_limit: self.shared_limit.clone().or(no_limit),
             backlog: self.backlog.map(proto_duration),
             labels: self.label.iter().cloned().collect(),
             metrics: self.mode.map(|mode| mode == Mode::Metrics),
@@ -220,69 +221,74 @@ impl Change {
 
 /// Lists, shows and changes pools.
 pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
-    let (change, create) = match verb {
+    let create = matches!(verb, Verb::Create(_));
+    match verb {
+        Verb::Ls => list(context).await,
+        Verb::Show { name } => show(name, context).await,
+        Verb::Create(change) | Verb::Set(change) => set(change, create, context).await,
+        Verb::Delete { name } => delete(name, context).await,
         // A simulation may run without a grid.
-        Verb::Simulate(args) => return simulate::run(*args, context).await,
-        Verb::Ls => {
-            let answer = context.grid()?.workers().pools(ListPoolsRequest {}).await?;
-            let pools: Vec<Pool> = answer.pools.iter().map(Pool::from).collect();
-            context.output.rows(&pools)?;
-            if matches!(context.output.format(), Format::Table | Format::Wide) {
-                Pool::footnotes(&pools)
-                    .iter()
-                    .for_each(|note| context.note(note));
-            }
-            return Ok(());
-        }
-        Verb::Show { name } => {
-            let pool = Pool::from(
-                &context
-                    .grid()?
-                    .workers()
-                    .pool(GetPoolRequest { name })
-                    .await?,
-            );
-            return context.output.row(&pool, || pool.screen());
-        }
-        Verb::Delete { name } => {
-            let pool = context
-                .grid()?
-                .workers()
-                .pool(GetPoolRequest { name: name.clone() })
-                .await;
-            let request = DeletePoolRequest {
-                request_id: String::new(),
-                name: name.clone(),
-            };
-            context.grid()?.workers().delete_pool(request).await?;
-            context.note(&format!("pool {name} was deleted"));
-            if pool.is_ok_and(|pool| pool.declared) {
-                context.note(
-                    "it returns with its declared settings unless you remove its declaration, e.g. from Terraform",
-                );
-            }
-            return Ok(());
-        }
-        Verb::Create(change) => (change, true),
-        Verb::Set(change) => (change, false),
-    };
-    let settings = change.settings();
-    if settings == PoolSettings::default() {
-        return Err(Failure::usage(
-            "",
-            format!("no change was given for pool `{}`", change.name),
-        )
-        .hint("pass an option, e.g. `--max 10`; see `millgrid pool set --help`"));
+        Verb::Simulate(args) => simulate::run(*args, context).await,
     }
-    let verb = if create { "created" } else { "changed" };
-    let note = format!("pool {} was {verb}", change.name);
+}
+
+async fn list(context: &Context) -> Result<(), Failure> {
+    let answer = context.grid()?.workers().pools(ListPoolsRequest {}).await?;
+    let pools: Vec<Pool> = answer.pools.iter().map(Pool::from).collect();
+    context.output.rows(&pools)?;
+
+    if matches!(context.output.format(), Format::Table | Format::Wide) {
+        for footnote in Pool::footnotes(&pools) {
+            context.note(&footnote);
+        }
+    }
+    Ok(())
+}
+
+async fn show(name: String, context: &Context) -> Result<(), Failure> {
+    let request = GetPoolRequest { name };
+    let pool = Pool::from(&context.grid()?.workers().pool(request).await?);
+    context.output.row(&pool, || pool.screen())
+}
+
+async fn set(change: Change, create: bool, context: &Context) -> Result<(), Failure> {
+    let settings = change.settings();
+    let name = change.name;
+    if settings == PoolSettings::default() {
+        let message = format!("no change was given for pool `{name}`");
+        let hint = "pass an option, e.g. `--max 10`; see `millgrid pool set --help`";
+        return Err(Failure::usage("", message).hint(hint));
+    }
+
     let request = SetPoolRequest {
         request_id: String::new(),
-        name: change.name,
+        name: name.clone(),
         settings: Some(settings),
         create,
     };
     let pool = Pool::from(&context.grid()?.workers().set_pool(request).await?);
-    context.done(&note);
+
+    let done = if create { "created" } else { "changed" };
+    context.done(&format!("pool {name} was {done}"));
     context.output.changed(&[pool])
+}
+
+async fn delete(name: String, context: &Context) -> Result<(), Failure> {
+    let request = GetPoolRequest { name: name.clone() };
+    let pool = context.grid()?.workers().pool(request).await;
+    let is_declared = pool.is_ok_and(|pool| pool.declared);
+
+    let request = DeletePoolRequest {
+        request_id: String::new(),
+        name: name.clone(),
+    };
+    context.grid()?.workers().delete_pool(request).await?;
+
+    context.note(&format!("pool {name} was deleted"));
+    if is_declared {
+        context.note(
+            "it returns with its declared settings unless you remove its declaration, e.g. from Terraform",
+        );
+    }
+    Ok(())
 }

@@ -97,88 +97,99 @@ fn period_end(text: &str) -> Result<Timestamp, Malformed> {
 
 /// Sets, lists, shows and controls schedules.
 pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
-    let request_id = String::new();
-    let (schedule, done) = match verb {
-        Verb::Set(args) => return set::run(*args, context).await,
-        Verb::Ls { all } => return list(all, context).await,
-        Verb::Show(OwnedScheduleArgs { name, owner }) => {
-            let request = v1::GetScheduleRequest {
-                name,
-                owner: owner.unwrap_or_default(),
-            };
-            let schedule = Schedule::from(&context.grid()?.schedules().get(request).await?);
-            return context.output.row(&schedule, || schedule.screen());
-        }
-        Verb::Run(ScheduleArgs { name }) => return start(name, context).await,
-        Verb::Rm(OwnedScheduleArgs { name, owner }) => {
-            let request = v1::DeleteScheduleRequest {
-                request_id,
-                name: name.clone(),
-                owner: owner.unwrap_or_default(),
-            };
-            context.grid()?.schedules().delete(request).await?;
-            context.note(&format!("schedule {name} was removed"));
-            return Ok(());
-        }
-        Verb::Pause(OwnedScheduleArgs { name, owner }) => {
-            let request = v1::PauseScheduleRequest {
-                request_id,
-                name,
-                owner: owner.unwrap_or_default(),
-            };
-            (
-                context.grid()?.schedules().pause(request).await?,
-                "is paused".to_owned(),
-            )
-        }
-        Verb::Resume(ScheduleArgs { name }) => {
-            let schedule = context
-                .grid()?
-                .schedules()
-                .resume(v1::ResumeScheduleRequest { request_id, name })
-                .await?;
-            let next = Schedule::from(&schedule).next_time();
-            (schedule, format!("is active; its next slot is {next}"))
-        }
-        Verb::Backfill {
-            schedule: ScheduleArgs { name },
-            from,
-            to,
-        } => {
-            let [start_time, end_time] = [from, to].map(|time| {
-                Some(proto::Timestamp {
-                    seconds: time.as_second(),
-                    nanos: time.subsec_nanosecond(),
-                })
-            });
-            let request = v1::BackfillScheduleRequest {
-                request_id,
-                name,
-                start_time,
-                end_time,
-            };
-            let schedule = context
-                .grid()?
-                .schedules()
-                .backfill(request)
-                .await
-                .map_err(by_option)?;
-            let slots = counted(schedule.backfill_slots.into(), "slot");
-            let name = schedule.name.clone();
-            (
-                schedule,
-                format!(
-                    "backfills {slots}, one after another; see `millgrid schedule show {name}`"
-                ),
-            )
-        }
+    match verb {
+        Verb::Set(args) => set::run(*args, context).await,
+        Verb::Ls { all } => list(all, context).await,
+        Verb::Show(args) => show(args, context).await,
+        Verb::Run(ScheduleArgs { name }) => start(name, context).await,
+        Verb::Rm(args) => remove(args, context).await,
+        Verb::Pause(args) => pause(args, context).await,
+        Verb::Resume(ScheduleArgs { name }) => resume(name, context).await,
+        Verb::Backfill { schedule, from, to } => backfill(schedule.name, from, to, context).await,
+    }
+}
+
+async fn show(args: OwnedScheduleArgs, context: &Context) -> Result<(), Failure> {
+    let request = v1::GetScheduleRequest {
+        name: args.name,
+        owner: args.owner.unwrap_or_default(),
     };
+    let schedule = Schedule::from(&context.grid()?.schedules().get(request).await?);
+
+    context.output.row(&schedule, || schedule.screen())
+}
+
+async fn remove(args: OwnedScheduleArgs, context: &Context) -> Result<(), Failure> {
+    let request = v1::DeleteScheduleRequest {
+        request_id: String::new(),
+        name: args.name.clone(),
+        owner: args.owner.unwrap_or_default(),
+    };
+    context.grid()?.schedules().delete(request).await?;
+
+    context.note(&format!("schedule {} was removed", args.name));
+    Ok(())
+}
+
+async fn pause(args: OwnedScheduleArgs, context: &Context) -> Result<(), Failure> {
+    let request = v1::PauseScheduleRequest {
+        request_id: String::new(),
+        name: args.name,
+        owner: args.owner.unwrap_or_default(),
+    };
+    let schedule = context.grid()?.schedules().pause(request).await?;
+
+    report_change(&schedule, "is paused", context)
+}
+
+async fn resume(name: String, context: &Context) -> Result<(), Failure> {
+    let request = v1::ResumeScheduleRequest {
+        request_id: String::new(),
+        name,
+    };
+    let schedule = context.grid()?.schedules().resume(request).await?;
+
+    let next = Schedule::from(&schedule).next_time();
+    let done = format!("is active; its next slot is {next}");
+    report_change(&schedule, &done, context)
+}
+
+async fn backfill(
+    name: String,
+    from: Timestamp,
+    to: Timestamp,
+    context: &Context,
+) -> Result<(), Failure> {
+    let request = v1::BackfillScheduleRequest {
+        request_id: String::new(),
+        name,
+        start_time: Some(proto_timestamp(from)),
+        end_time: Some(proto_timestamp(to)),
+    };
+    let answer = context.grid()?.schedules().backfill(request).await;
+    let schedule = answer.map_err(by_option)?;
+
+    let slots = counted(schedule.backfill_slots.into(), "slot");
+    let name = &schedule.name;
+    let done = format!("backfills {slots}, one after another; see `millgrid schedule show {name}`");
+    report_change(&schedule, &done, context)
+}
+
+fn proto_timestamp(time: Timestamp) -> proto::Timestamp {
+    proto::Timestamp {
+        seconds: time.as_second(),
+        nanos: time.subsec_nanosecond(),
+    }
+}
+
+/// Prints what was `done` to a schedule, and the grid's warnings about it.
+fn report_change(schedule: &v1::Schedule, done: &str, context: &Context) -> Result<(), Failure> {
     context.done(&format!("schedule {} {done}", schedule.name));
-    schedule
-        .warnings
-        .iter()
-        .for_each(|warning| context.note(warning));
-    context.output.changed(&[Schedule::from(&schedule)])
+    for warning in &schedule.warnings {
+        context.note(warning);
+    }
+
+    context.output.changed(&[Schedule::from(schedule)])
 }
 
 /// Names the option, in place of the API's field, in the grid's refusal.

@@ -23,54 +23,53 @@ struct BootstrapReport<'a> {
 /// keeps it. A member of one grid is never made part of another.
 pub async fn run(single: bool, context: &Context) -> Result<(), Failure> {
     let settings = context.config.settings()?;
-    match (single, settings.endpoints.len()) {
-        (false, 1) => {
-            return Err(Failure::usage("endpoint", "only one endpoint is given").hint(
-                "list all coordinators, as in `--endpoint https://c1:7070,https://c2:7070,...`; for a grid of one, \
-                 pass `--single`",
-            ));
-        }
-        (true, count @ 2..) => {
-            return Err(
-                Failure::usage("single", format!("{count} endpoints are given"))
-                    .hint("leave `--single` out"),
-            );
-        }
-        _ => {}
-    }
+    check_endpoint_count(settings.endpoints.len(), single)?;
     let timeout = context.globals.timeout.unwrap_or(client::DEFAULT_TIMEOUT);
+
     let mut members = members(&settings, timeout).await?;
-    if single && members.iter().all(|member| member.cluster_id.is_empty()) {
+    let are_all_new = members.iter().all(|member| member.cluster_id.is_empty());
+    if single && are_all_new {
         tokio::time::sleep(DISCOVERY_DELAY).await;
         members = self::members(&settings, timeout).await?;
     }
+
     let cluster_id = cluster_of(&members)?.unwrap_or_else(client::request_id);
-    let names = members.iter().map(|member| member.name.as_str()).collect();
     let request = BootstrapRequest {
         cluster_id: cluster_id.clone(),
         members: members.clone(),
         single,
     };
     for url in &settings.endpoints {
-        one(&settings, url, timeout)?
-            .cluster()
-            .bootstrap(request.clone())
-            .await?;
+        let coordinator = one(&settings, url, timeout)?;
+        coordinator.cluster().bootstrap(request.clone()).await?;
     }
+
     // The bootstrap has succeeded even if the cluster id can't be saved locally.
     if let Err(failure) = remember(&settings, &cluster_id) {
         context.note(&failure.to_string());
     }
-    let done = BootstrapReport {
+
+    let report = BootstrapReport {
         cluster_id: &cluster_id,
-        members: names,
+        members: names_of(&members),
     };
-    context.output.one(&done, &cluster_id, || {
-        format!(
-            "cluster {cluster_id}: {}; bootstrapped, and a leader will be elected within seconds",
-            done.members.join(", ")
-        )
-    })?;
+    context.output.one(&report, &cluster_id, || {
+        let names = report.members.join(", ");
+        format!("cluster {cluster_id}: {names}; bootstrapped, and a leader will be elected within seconds")
+    })
+}
+
+/// Requires `--single` for one endpoint, and refuses it for several.
+fn check_endpoint_count(count: usize, single: bool) -> Result<(), Failure> {
+    if count == 1 && !single {
+        let hint = "list all coordinators, as in `--endpoint https://c1:7070,https://c2:7070,...`; for a grid of one, \
+                    pass `--single`";
+        return Err(Failure::usage("endpoint", "only one endpoint is given").hint(hint));
+    }
+    if count > 1 && single {
+        let message = format!("{count} endpoints are given");
+        return Err(Failure::usage("single", message).hint("leave `--single` out"));
+    }
     Ok(())
 }
 
@@ -111,59 +110,72 @@ pub async fn accept(context: &Context) -> Result<(), Failure> {
 
 /// The cluster id of an earlier bootstrap with the same members; an error if a member belongs to another grid.
 fn cluster_of(members: &[Member]) -> Result<Option<String>, Failure> {
-    let mut names = BTreeSet::new();
-    if let Some(twice) = members
-        .iter()
-        .find(|member| !names.insert(member.name.as_str()))
-    {
-        return Err(Failure::usage(
-            "endpoint",
-            format!("two endpoints lead to the member `{}`", twice.name),
-        )
-        .hint("list each coordinator once, with its own address"));
+    refuse_duplicates(members)?;
+    refuse_lost_disks(members)?;
+
+    let mut known_id: Option<&str> = None;
+    for member in members {
+        if member.cluster_id.is_empty() {
+            continue;
+        }
+
+        // An older release doesn't say who its members are.
+        let has_same_members =
+            member.members.is_empty() || ids_of(&member.members) == ids_of(members);
+        let has_same_id = known_id.is_none_or(|id| id == member.cluster_id);
+        if !has_same_members || !has_same_id {
+            return Err(belongs_to_another_cluster(member));
+        }
+        known_id = Some(member.cluster_id.as_str());
     }
-    if let Some(lost) = members
+    Ok(known_id.map(str::to_owned))
+}
+
+fn refuse_duplicates(members: &[Member]) -> Result<(), Failure> {
+    let mut seen = BTreeSet::new();
+    for name in names_of(members) {
+        if !seen.insert(name) {
+            let message = format!("two endpoints lead to the member `{name}`");
+            let hint = "list each coordinator once, with its own address";
+            return Err(Failure::usage("endpoint", message).hint(hint));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a coordinator that only looks new, because it has lost the disk with which it was a member.
+fn refuse_lost_disks(members: &[Member]) -> Result<(), Failure> {
+    let Some(lost) = members
         .iter()
         .find(|member| !member.lost_cluster_id.is_empty())
-    {
-        let message = format!(
-            "`{}` has an empty disk, but `{}` still lists its previous disk as a member of cluster {}",
-            lost.name, lost.lost_cluster_member, lost.lost_cluster_id
-        );
-        let hint = "let it rejoin by itself; if most disks are lost for good, run `millgrid-coordinator recover`";
-        return Err(Failure::conflict(message).hint(hint));
-    }
-    let ids = |members: &[Member]| {
-        members
-            .iter()
-            .map(|member| member.id)
-            .collect::<BTreeSet<u64>>()
+    else {
+        return Ok(());
     };
-    let mut known: Option<&Member> = None;
-    for member in members
-        .iter()
-        .filter(|member| !member.cluster_id.is_empty())
-    {
-        // An older release doesn't say who its members are.
-        let same = member.members.is_empty() || ids(&member.members) == ids(members);
-        if !same || known.is_some_and(|known| known.cluster_id != member.cluster_id) {
-            let theirs: Vec<&str> = member
-                .members
-                .iter()
-                .map(|member| member.name.as_str())
-                .collect();
-            let message = format!(
-                "`{}` belongs to cluster {} already, whose members are {}, with other disks than these",
-                member.name,
-                member.cluster_id,
-                theirs.join(", ")
-            );
-            return Err(Failure::conflict(message)
-                .hint("nothing was changed; see `millgrid cluster status`"));
-        }
-        known = Some(member);
-    }
-    Ok(known.map(|member| member.cluster_id.clone()))
+
+    let message = format!(
+        "`{}` has an empty disk, but `{}` still lists its previous disk as a member of cluster {}",
+        lost.name, lost.lost_cluster_member, lost.lost_cluster_id
+    );
+    let hint = "let it rejoin by itself; if most disks are lost for good, run `millgrid-coordinator recover`";
+    Err(Failure::conflict(message).hint(hint))
+}
+
+fn belongs_to_another_cluster(member: &Member) -> Failure {
+    let message = format!(
+        "`{}` belongs to cluster {} already, whose members are {}, with other disks than these",
+        member.name,
+        member.cluster_id,
+        names_of(&member.members).join(", ")
+    );
+    Failure::conflict(message).hint("nothing was changed; see `millgrid cluster status`")
+}
+
+fn ids_of(members: &[Member]) -> BTreeSet<u64> {
+    members.iter().map(|member| member.id).collect()
+}
+
+fn names_of(members: &[Member]) -> Vec<&str> {
+    members.iter().map(|member| member.name.as_str()).collect()
 }
 
 fn remember(settings: &client::Settings, cluster_id: &str) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use cli_base::{
     grammar::duration::{self, proto_duration},
     view::schedule::Schedule,
 };
-use proto::v1::{Overlap, SetScheduleRequest};
+use proto::v1::{self, Overlap, SetScheduleRequest};
 use submission::{job_file::Flow, send, workload::Workload};
 
 /// Arguments of schedule set.
@@ -86,22 +86,21 @@ fn required<T>(name: Option<T>, cron: Option<T>) -> Result<(T, T), Failure> {
 /// Sets the schedule that a flow's `[schedule]` table describes, or with `plan` only checks it. Returns the exit code.
 pub async fn set_from_file(flow: Flow, plan: bool, context: &Context) -> Result<u8, Failure> {
     if flow.request_id.is_some() {
-        return Err(
-            Failure::usage("", "a scheduled job can't have a request ID").hint(
-                "remove `request_id` from the file: each slot is submitted exactly once anyway",
-            ),
-        );
+        let hint = "remove `request_id` from the file: each slot is submitted exactly once anyway";
+        return Err(Failure::usage("", "a scheduled job can't have a request ID").hint(hint));
     }
+
     let table = flow.schedule.unwrap_or_default();
     let (name, cron) = required(table.name, table.cron)?;
-    let overlap = table
-        .overlap
-        .and_then(|rule| Overlap::from_str_name(&format!("OVERLAP_{}", rule.to_uppercase())));
+    let overlap = table.overlap.as_deref().and_then(overlap_rule);
+
     let grid = context.grid()?;
-    let specs = match plan {
-        true => send::unstored(flow.jobs, &grid, context).await?,
-        false => send::store(flow.jobs, &grid, context).await?,
+    let specs = if plan {
+        send::unstored(flow.jobs, &grid, context).await?
+    } else {
+        send::store(flow.jobs, &grid, context).await?
     };
+
     let request = SetScheduleRequest {
         request_id: String::new(),
         name,
@@ -118,25 +117,37 @@ pub async fn set_from_file(flow: Flow, plan: bool, context: &Context) -> Result<
         .set(request)
         .await
         .map_err(super::by_option)?;
+
     let schedule = Schedule::from(&answer);
     context.output.row(&schedule, || schedule.summary())?;
-    if !cron.split_whitespace().eq(answer.cron.split_whitespace()) {
+    print_notes(&answer, &cron, plan, context);
+    Ok(0)
+}
+
+fn overlap_rule(word: &str) -> Option<Overlap> {
+    Overlap::from_str_name(&format!("OVERLAP_{}", word.to_uppercase()))
+}
+
+/// Points out what the user may not expect of the schedule that the grid returned.
+fn print_notes(schedule: &v1::Schedule, given_cron: &str, plan: bool, context: &Context) {
+    let cron = &schedule.cron;
+    let was_rewritten = given_cron.split_whitespace().ne(cron.split_whitespace());
+    if was_rewritten {
         context.note(&format!(
-            "the grid writes this expression as '{}', which has the same times",
-            answer.cron
+            "the grid writes this expression as '{cron}', which has the same times"
         ));
     }
-    answer
-        .warnings
-        .iter()
-        .for_each(|warning| context.note(warning));
+
+    for warning in &schedule.warnings {
+        context.note(warning);
+    }
+
     if plan {
         context.note("nothing was set; leave out `--plan` to set it");
-    } else if answer.paused {
+    } else if schedule.paused {
         context.note(&format!(
             "it stays paused until you run `millgrid schedule resume {}`",
-            answer.name
+            schedule.name
         ));
     }
-    Ok(0)
 }
