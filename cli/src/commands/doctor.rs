@@ -261,41 +261,38 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
     if member.cluster_id.is_empty() {
         return empty_disk(endpoint, member);
     }
-    let theirs = member.time.and_then(|time| SystemTime::try_from(time).ok());
-    // The coordinator read its clock between the request and now.
-    let off = theirs.map(|theirs| {
-        let before = asked.duration_since(theirs);
-        let after = theirs.duration_since(SystemTime::now());
-        before.or(after).unwrap_or_default()
-    });
-    if let Some(off) = off.filter(|off| *off > CLOCK_SKEW_THRESHOLD) {
-        let detail = format!(
-            "{name} answers, but its clock differs from this machine's by {}",
-            duration::short(off)
-        );
+
+    if let Some(skew) = clock_skew(member, asked)
+        && skew > CLOCK_SKEW_THRESHOLD
+    {
+        let skew = duration::short(skew);
+        let detail = format!("{name} answers, but its clock differs from this machine's by {skew}");
         return Finding::doubtful(endpoint, detail, "synchronize both clocks with NTP");
     }
-    let ours = env!("BUILD_RELEASE");
+
     let theirs = cli_base::view::cluster::release(&member.version, &member.commit);
-    let detail = format!(
-        "{name} answers, release {theirs}; {} ms away",
-        took.as_millis()
-    );
+    let latency_ms = took.as_millis();
+    let detail = format!("{name} answers, release {theirs}; {latency_ms} ms away");
     if took > LATENCY_THRESHOLD {
-        return Finding::doubtful(
-            endpoint,
-            detail,
-            "latency is high; check DNS and the network",
-        );
+        let advice = "latency is high; check DNS and the network";
+        return Finding::doubtful(endpoint, detail, advice);
     }
+
     if member.version != env!("CARGO_PKG_VERSION") {
-        return Finding::doubtful(
-            endpoint,
-            format!("{detail}; this is {ours}"),
-            "use the same release as the grid",
-        );
+        let detail = format!("{detail}; this is {}", env!("BUILD_RELEASE"));
+        return Finding::doubtful(endpoint, detail, "use the same release as the grid");
     }
     Finding::good(endpoint, detail)
+}
+
+/// The least by which a coordinator's clock differs from this machine's; `None` if it reported no time.
+fn clock_skew(member: &Member, asked: SystemTime) -> Option<Duration> {
+    let theirs = SystemTime::try_from(member.time?).ok()?;
+
+    // The coordinator read its clock between the request and now.
+    let behind = asked.duration_since(theirs);
+    let ahead = theirs.duration_since(SystemTime::now());
+    Some(behind.or(ahead).unwrap_or_default())
 }
 
 /// The finding for a coordinator that belongs to no cluster. A bootstrap is right only if there never was one.
@@ -336,50 +333,27 @@ fn empty_disk(endpoint: &str, member: &Member) -> Finding {
 /// The findings about the grid's status, as far as this caller may read it.
 async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
     let grid = context.grid()?;
-    let mut findings = Vec::new();
     let status = grid.cluster().status(GetClusterStatusRequest {}).await;
+
+    // Without a leader, every further call would only wait for its timeout.
     match &status {
-        // Without a leader, every further call would only wait for its timeout.
         Ok(status) if status.leader.is_empty() => return Ok(members(status)),
         Err(error) if error.code() == Code::Unavailable => {
-            return Ok(vec![Finding::wrong(
-                "coordinators",
-                error.to_string(),
-                error.hint(),
-            )]);
+            return Ok(vec![failed_call("coordinators", error)]);
         }
         _ => {}
     }
-    match grid.identities().caller(GetCallerRequest {}).await {
-        Ok(caller) if caller.roles.is_empty() => {
-            let advice = format!(
-                "ask an admin for `millgrid role grant {} submitter`",
-                caller.name
-            );
-            findings.push(Finding::wrong(
-                "you",
-                format!("{} has no role, so every request is refused", caller.name),
-                advice,
-            ));
-        }
-        Ok(caller) => findings.push(Finding::good(
-            "you",
-            format!("authenticated as {}", caller.name),
-        )),
-        Err(error) => findings.push(Finding::wrong("you", error.to_string(), error.hint())),
-    }
+
+    let mut findings = vec![caller(&grid).await];
     match &status {
         Ok(status) => {
             findings.extend(members(status));
             findings.extend(Destination::all(status).iter().map(Destination::finding));
         }
         Err(error) if error.code() == Code::PermissionDenied => {}
-        Err(error) => findings.push(Finding::wrong(
-            "coordinators",
-            error.to_string(),
-            error.hint(),
-        )),
+        Err(error) => findings.push(failed_call("coordinators", error)),
     }
+
     if let Ok(workers) = grid.workers().all().await {
         findings.push(self::workers(&workers));
     }
@@ -387,69 +361,87 @@ async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
     Ok(findings)
 }
 
+/// Whether the grid authenticates this caller, and gives it a role.
+async fn caller(grid: &client::Grid) -> Finding {
+    let caller = match grid.identities().caller(GetCallerRequest {}).await {
+        Ok(caller) => caller,
+        Err(error) => return failed_call("you", &error),
+    };
+
+    let name = &caller.name;
+    if caller.roles.is_empty() {
+        let detail = format!("{name} has no role, so every request is refused");
+        let advice = format!("ask an admin for `millgrid role grant {name} submitter`");
+        return Finding::wrong("you", detail, advice);
+    }
+    Finding::good("you", format!("authenticated as {name}"))
+}
+
+fn failed_call(name: &str, error: &client::Error) -> Finding {
+    Finding::wrong(name, error.to_string(), error.hint())
+}
+
 fn members(status: &ClusterStatus) -> Vec<Finding> {
+    let mut findings = vec![leadership(status)];
+    findings.extend(paused_writes(status));
+    findings.extend(status.members.iter().filter_map(expiring_certificate));
+    findings.extend(versions(status));
+    findings.extend(disks::of_coordinators(status));
+    findings
+}
+
+/// Whether there is a leader, and whether all coordinators are there to take over.
+fn leadership(status: &ClusterStatus) -> Finding {
     let name = "coordinators";
-    let silent: Vec<&str> = status
+    let leader = &status.leader;
+    let all = status.members.len();
+
+    if leader.is_empty() {
+        let detail = format!("none of the {all} is the leader");
+        return Finding::wrong(name, detail, RECOVERY_HINT);
+    }
+    if all == 1 {
+        let detail =
+            format!("{leader} is the leader and the only coordinator, so there is no failover");
+        return Finding::good(name, detail);
+    }
+
+    let unreachable: Vec<&str> = status
         .members
         .iter()
         .filter(|member| !member.reachable)
         .map(|member| member.name.as_str())
         .collect();
-    let all = status.members.len();
-    let first = if status.leader.is_empty() {
-        Finding::wrong(
-            name,
-            format!("none of the {all} is the leader"),
-            RECOVERY_HINT,
-        )
-    } else if all == 1 {
-        Finding::good(
-            name,
-            format!(
-                "{} is the leader and the only coordinator, so there is no failover",
-                status.leader
-            ),
-        )
-    } else if silent.is_empty() {
-        Finding::good(
-            name,
-            format!(
-                "{} is the leader, and all {all} are reachable",
-                status.leader
-            ),
-        )
-    } else {
-        let advice =
-            "start it, or replace it under the same name: one more failure may stop the grid";
-        Finding::doubtful(
-            name,
-            format!(
-                "{} is the leader; unreachable: {}",
-                status.leader,
-                silent.join(", ")
-            ),
-            advice,
-        )
-    };
-    let expiry = status.members.iter().filter_map(|member| {
-        let remark = certificate_remark(moment(member.certificate_expire_time))?;
-        Some(Finding::doubtful(
-            &member.name,
-            remark,
-            "replace the certificate file; it is reloaded automatically",
-        ))
-    });
-    let paused = status.members.iter().any(|member| member.active_unconfirmed).then(|| {
-        let advice = "restore the coordinators' access to S3; if nobody has run `restore` or `recover`, run `millgrid \
-                      cluster confirm-active`";
-        Finding::wrong("writes", "paused until S3 confirms that this cluster is still the active one", advice)
-    });
-    std::iter::once(first)
-        .chain(paused)
-        .chain(expiry)
-        .chain(versions(status))
-        .chain(disks::of_coordinators(status))
-        .collect()
+    if unreachable.is_empty() {
+        let detail = format!("{leader} is the leader, and all {all} are reachable");
+        return Finding::good(name, detail);
+    }
+
+    let unreachable = unreachable.join(", ");
+    let detail = format!("{leader} is the leader; unreachable: {unreachable}");
+    let advice = "start it, or replace it under the same name: one more failure may stop the grid";
+    Finding::doubtful(name, detail, advice)
+}
+
+fn paused_writes(status: &ClusterStatus) -> Option<Finding> {
+    let is_paused = status
+        .members
+        .iter()
+        .any(|member| member.active_unconfirmed);
+    if !is_paused {
+        return None;
+    }
+
+    let detail = "paused until S3 confirms that this cluster is still the active one";
+    let advice = "restore the coordinators' access to S3; if nobody has run `restore` or `recover`, run `millgrid \
+                  cluster confirm-active`";
+    Some(Finding::wrong("writes", detail, advice))
+}
+
+fn expiring_certificate(member: &proto::v1::MemberStatus) -> Option<Finding> {
+    let remark = certificate_remark(moment(member.certificate_expire_time))?;
+    let advice = "replace the certificate file; it is reloaded automatically";
+    Some(Finding::doubtful(&member.name, remark, advice))
 }
 
 fn versions(status: &ClusterStatus) -> Option<Finding> {

@@ -7,8 +7,10 @@ use std::{env, error::Error, fs};
 use aws_config::{imds, provider_config::ProviderConfig};
 use aws_sdk_sts::config::ProvideCredentials;
 use cli_base::{
-    connection::{context::Context, s3::Location},
-    failure::Failure,
+    connection::{
+        context::Context,
+        s3::{Location, Store},
+    },
     view::finding::{Finding, Judgement},
 };
 use millgrid_aws::{Access, CallError, configured_endpoint, root_cause};
@@ -64,49 +66,55 @@ async fn metadata(applies: bool) -> Finding {
     if !applies {
         return Finding::good(name, NOT_AWS);
     }
-    if env::var("AWS_EC2_METADATA_DISABLED").is_ok_and(|value| value.eq_ignore_ascii_case("true")) {
+    if is_metadata_disabled() {
         return Finding::good(name, "not asked, since AWS_EC2_METADATA_DISABLED is set");
     }
+
     let config = ProviderConfig::without_region().with_http_client(millgrid_aws::network());
     let client = imds::Client::builder()
         .configure(&config)
         .max_attempts(2)
         .operation_timeout(CALL_TIMEOUT)
         .build();
-    let is_expected = env::var_os(IMDS_VARIABLE).is_some()
-        || fs::read_to_string("/sys/class/dmi/id/sys_vendor")
-            .is_ok_and(|vendor| vendor.trim() == "Amazon EC2");
+    let is_expected = env::var_os(IMDS_VARIABLE).is_some() || is_on_ec2();
+
     let instance = match client.get("/latest/meta-data/instance-id").await {
         Ok(instance) => String::from(instance),
         Err(_) if !is_expected => {
             return Finding::good(name, "not available: this machine isn't on EC2");
         }
         Err(error) => {
-            let cause =
-                std::iter::successors(Some(&error as &dyn Error), |error| (*error).source()).last();
+            let detail = format!("version 2 doesn't answer: {}", innermost(&error));
             let advice = "enable it in the launch template; containers need a hop limit of 2, tasks `tasks_use_role`";
-            return Finding::doubtful(
-                name,
-                format!("version 2 doesn't answer: {}", cause.unwrap_or(&error)),
-                advice,
-            );
+            return Finding::doubtful(name, detail, advice);
         }
     };
-    match client
-        .get("/latest/meta-data/iam/security-credentials/")
-        .await
-        .map(String::from)
-    {
-        Ok(role) => Finding::good(
-            name,
-            format!("this is {instance:.64}, with the role {:.64}", role.trim()),
-        ),
-        Err(_) => Finding::doubtful(
-            name,
-            format!("{instance:.64} has no role"),
-            "give it an instance profile",
-        ),
+
+    let role_path = "/latest/meta-data/iam/security-credentials/";
+    let Ok(role) = client.get(role_path).await.map(String::from) else {
+        let detail = format!("{instance:.64} has no role");
+        return Finding::doubtful(name, detail, "give it an instance profile");
+    };
+
+    let detail = format!("this is {instance:.64}, with the role {:.64}", role.trim());
+    Finding::good(name, detail)
+}
+
+fn is_metadata_disabled() -> bool {
+    env::var("AWS_EC2_METADATA_DISABLED").is_ok_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
+fn is_on_ec2() -> bool {
+    let vendor = fs::read_to_string("/sys/class/dmi/id/sys_vendor");
+    vendor.is_ok_and(|vendor| vendor.trim() == "Amazon EC2")
+}
+
+/// The message of the last error in a chain of sources.
+fn innermost(mut error: &(dyn Error + 'static)) -> String {
+    while let Some(source) = error.source() {
+        error = source;
     }
+    error.to_string()
 }
 
 async fn identity(applies: bool) -> Finding {
@@ -114,95 +122,96 @@ async fn identity(applies: bool) -> Finding {
     if !applies {
         return Finding::good(name, NOT_AWS);
     }
-    let shared = millgrid_aws::load(Access {
+
+    let access = Access {
         attempts: 2,
         attempt_timeout: Some(CALL_TIMEOUT),
         ..Access::default()
-    })
-    .await;
+    };
+    let shared = millgrid_aws::load(access).await;
     if let Some(provider) = shared.credentials_provider()
         && let Err(error) = provider.provide_credentials().await
     {
         let advice = "`cp` and `login --aws` need some: set AWS_PROFILE and sign in, or give the instance a profile";
-        // Without any credentials, the SDK lists every source that it has tried.
-        let why = root_cause(&error);
-        let why = why
-            .split_once(". Attempted")
-            .map_or(why.as_str(), |(summary, _)| summary);
-        return Finding::doubtful(
-            name,
-            format!("there are no AWS credentials: {why:.300}"),
-            advice,
-        );
+        return Finding::doubtful(name, describe_missing_credentials(&error), advice);
     }
-    match aws_sdk_sts::Client::new(&shared)
-        .get_caller_identity()
-        .send()
-        .await
-        .map_err(CallError::from)
-    {
-        Ok(caller) => Finding::good(
-            name,
-            format!("authenticated as {:.300}", caller.arn().unwrap_or_default()),
-        ),
+
+    let sts = aws_sdk_sts::Client::new(&shared);
+    let answer = sts.get_caller_identity().send().await;
+    match answer.map_err(CallError::from) {
+        Ok(caller) => {
+            let arn = caller.arn().unwrap_or_default();
+            Finding::good(name, format!("authenticated as {arn:.300}"))
+        }
         Err(CallError {
             code: Some(code), ..
         }) => {
+            let detail = format!("AWS refuses the credentials: {code:.300}");
             let advice = "get new credentials, and check this machine's clock";
-            Finding::doubtful(
-                name,
-                format!("AWS refuses the credentials: {code:.300}"),
-                advice,
-            )
+            Finding::doubtful(name, detail, advice)
         }
-        Err(error) => Finding::doubtful(
-            name,
-            format!("AWS STS can't be reached: {error}"),
-            NETWORK_HINT,
-        ),
+        Err(error) => {
+            let detail = format!("AWS STS can't be reached: {error}");
+            Finding::doubtful(name, detail, NETWORK_HINT)
+        }
     }
 }
 
+fn describe_missing_credentials(error: &(dyn Error + 'static)) -> String {
+    let cause = root_cause(error);
+
+    // Without any credentials, the SDK lists every source that it has tried.
+    let summary = cause.split(". Attempted").next().unwrap_or_default();
+    format!("there are no AWS credentials: {summary:.300}")
+}
+
 async fn s3(context: &Context, prefix: Option<&Location>) -> Finding {
-    let name = "S3";
     let store = context.s3().await;
-    let Some(prefix) = prefix else {
-        return match store.greet().await {
-            Ok(()) => Finding::good(
-                name,
-                "it answers; `--s3 s3://BUCKET/PREFIX/` also tries what jobs need of it",
-            ),
-            Err(failure) => {
-                let advice =
-                    "`cp` needs it: check the credentials, AWS_REGION and AWS_ENDPOINT_URL_S3";
-                Finding::doubtful(name, failure.to_string(), advice)
-            }
-        };
-    };
+    match prefix {
+        Some(prefix) => s3_round_trip(&store, prefix).await,
+        None => s3_greeting(&store).await,
+    }
+}
+
+/// Whether S3 answers at all.
+async fn s3_greeting(store: &Store) -> Finding {
+    if let Err(failure) = store.greet().await {
+        let advice = "`cp` needs it: check the credentials, AWS_REGION and AWS_ENDPOINT_URL_S3";
+        return Finding::doubtful("S3", failure.to_string(), advice);
+    }
+
+    let detail = "it answers; `--s3 s3://BUCKET/PREFIX/` also tries what jobs need of it";
+    Finding::good("S3", detail)
+}
+
+/// Whether an object below `prefix` can be written, read and deleted.
+async fn s3_round_trip(store: &Store, prefix: &Location) -> Finding {
+    let name = "S3";
     let id = client::request_id();
     let object = prefix.join(&format!("millgrid-doctor-{id}"));
-    let wrong = |failure: Failure| {
-        let advice = "check the bucket's name and region; allow s3:PutObject and s3:GetObject there, and its KMS key";
-        Finding::wrong(name, failure.to_string(), advice)
-    };
+    let access_advice = "check the bucket's name and region; allow s3:PutObject and s3:GetObject there, and its KMS key";
+
     if let Err(failure) = store.write(&object, id.clone().into()).await {
-        return wrong(failure);
+        return Finding::wrong(name, failure.to_string(), access_advice);
     }
-    match (store.read(&object).await, store.delete(&object).await) {
-        (Err(failure), _) => wrong(failure),
-        (Ok(read), _) if read != id.as_bytes() => Finding::wrong(
-            name,
-            format!("{object} came back changed"),
-            "check for a proxy between this machine and S3",
-        ),
-        (Ok(_), Err(failure)) => Finding::doubtful(
-            name,
-            format!("written and read, but {failure}"),
-            "this is expected on a worker; delete the object manually",
-        ),
-        (Ok(_), Ok(())) => Finding::good(
-            name,
-            format!("an object below {prefix} was written, read and deleted"),
-        ),
+
+    // The object is deleted even if it can't be read.
+    let read = store.read(&object).await;
+    let deleted = store.delete(&object).await;
+
+    let content = match read {
+        Ok(content) => content,
+        Err(failure) => return Finding::wrong(name, failure.to_string(), access_advice),
+    };
+    if content != id.as_bytes() {
+        let advice = "check for a proxy between this machine and S3";
+        return Finding::wrong(name, format!("{object} came back changed"), advice);
     }
+    if let Err(failure) = deleted {
+        let advice = "this is expected on a worker; delete the object manually";
+        return Finding::doubtful(name, format!("written and read, but {failure}"), advice);
+    }
+
+    let detail = format!("an object below {prefix} was written, read and deleted");
+    Finding::good(name, detail)
 }

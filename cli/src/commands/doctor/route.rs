@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use cli_base::{connection::context::Context, view::finding::Finding};
 use futures::future::join_all;
+use proto::v1::Member;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -20,46 +21,57 @@ const HEARTBEAT_GAP: Duration = Duration::from_secs(3);
 
 /// The check of which coordinators an endpoint leads to; `None` if it is a coordinator's own address.
 pub async fn balancer(settings: &client::Settings, endpoint: &str) -> Option<Finding> {
-    let first = get_member(settings, endpoint)
-        .await
-        .ok()
-        .filter(|member| host_of(&member.address) != host_of(endpoint))?;
+    let first = get_member(settings, endpoint).await.ok()?;
+    let is_own_address = host_of(&first.address) == host_of(endpoint);
+    if is_own_address {
+        return None;
+    }
+
     let name = "load balancer";
-    let mut reached = BTreeSet::from([first.name]);
+    let reached = match probe_targets(settings, endpoint, &first).await {
+        Ok(reached) => reached,
+        Err(problem) => {
+            let advice = "check its targets; its health check must be /readyz";
+            return Some(Finding::wrong(name, problem, advice));
+        }
+    };
+
+    let all = first.members.len();
+    let count = reached.len();
+    let names = reached.join(", ");
+    let detail = format!("{endpoint} leads to {count} of {all} coordinators: {names}");
+    if count < all {
+        let advice = "this is fine for a tunnel; otherwise check its targets' health, and enable cross-zone balancing";
+        return Some(Finding::doubtful(name, detail, advice));
+    }
+    Some(Finding::good(name, detail))
+}
+
+/// Connects until all members of the cluster of `first` have answered, at most [`PROBES`] times. Returns the sorted names
+/// of those that did, or the first problem.
+async fn probe_targets(
+    settings: &client::Settings,
+    endpoint: &str,
+    first: &Member,
+) -> Result<Vec<String>, String> {
+    let mut reached = BTreeSet::from([first.name.clone()]);
     for _ in 0..PROBES {
         if reached.len() >= first.members.len() {
             break;
         }
-        let problem = match get_member(settings, endpoint).await {
-            Ok(member) if member.cluster_id == first.cluster_id => {
-                reached.insert(member.name);
-                continue;
-            }
-            Ok(member) => format!(
+
+        let member = get_member(settings, endpoint)
+            .await
+            .map_err(|error| format!("some connections to {endpoint} fail: {error}"))?;
+        if member.cluster_id != first.cluster_id {
+            return Err(format!(
                 "{endpoint} also leads to {}, which belongs to another grid",
                 member.name
-            ),
-            Err(error) => format!("some connections to {endpoint} fail: {error}"),
-        };
-        return Some(Finding::wrong(
-            name,
-            problem,
-            "check its targets; its health check must be /readyz",
-        ));
+            ));
+        }
+        reached.insert(member.name);
     }
-    let all = first.members.len();
-    let reached = Vec::from_iter(reached);
-    let detail = format!(
-        "{endpoint} leads to {} of {all} coordinators: {}",
-        reached.len(),
-        reached.join(", ")
-    );
-    let advice = "this is fine for a tunnel; otherwise check its targets' health, and enable cross-zone balancing";
-    Some(if reached.len() < all {
-        Finding::doubtful(name, detail, advice)
-    } else {
-        Finding::good(name, detail)
-    })
+    Ok(Vec::from_iter(reached))
 }
 
 /// Whether connections outlast the silence between two keep-alives; `None` if none can be made.
