@@ -18,18 +18,25 @@ type Value = fn(&Moment) -> u64;
 
 /// Draws these outcomes above one another, each with its name.
 pub fn draw(outcomes: &[Outcome], names: &[&str]) -> String {
-    let end_ms = outcomes
-        .iter()
-        .map(|outcome| outcome.end_ms)
-        .max()
-        .unwrap_or_default()
-        .max(1);
     let width = LEFT + WIDTH as f64 + 20.0;
     let height = TOP + 2.0 * (HEIGHT + GAP);
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" \
          font-size=\"12\">\n<rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n"
     );
+    legend(&mut svg, names);
+
+    let machines: Value = |moment| u64::from(moment.machines);
+    let waiting: Value = |moment| moment.waiting;
+    let second_top = TOP + HEIGHT + GAP;
+    panel(&mut svg, TOP, "machines", outcomes, machines);
+    panel(&mut svg, second_top, "waiting tasks", outcomes, waiting);
+
+    svg.push_str("</svg>\n");
+    svg
+}
+
+fn legend(svg: &mut String, names: &[&str]) {
     for (place, (name, colour)) in names.iter().zip(COLOURS).enumerate() {
         let x = LEFT + 160.0 * place as f64;
         let _ = writeln!(
@@ -37,39 +44,39 @@ pub fn draw(outcomes: &[Outcome], names: &[&str]) -> String {
             "<text x=\"{x}\" y=\"16\" fill=\"{colour}\" font-weight=\"bold\">{name}</text>"
         );
     }
-    let parts: [(&str, Value); 2] = [
-        ("machines", |moment| u64::from(moment.machines)),
-        ("waiting tasks", |moment| moment.waiting),
-    ];
-    for (place, (title, value)) in parts.into_iter().enumerate() {
-        let top = TOP + place as f64 * (HEIGHT + GAP);
-        let lines: Vec<Vec<u64>> = outcomes
-            .iter()
-            .map(|outcome| columns(&outcome.moments, end_ms, value))
-            .collect();
-        let most = lines
-            .iter()
-            .flatten()
-            .max()
-            .copied()
-            .unwrap_or_default()
-            .max(1);
-        axes(&mut svg, top, title, most, end_ms);
-        for (line, colour) in lines.iter().zip(COLOURS) {
-            let y = |value: u64| top + HEIGHT * (1.0 - value as f64 / most as f64);
-            let points = line
-                .iter()
-                .enumerate()
-                .map(|(x, value)| format!("{:.0},{:.1}", LEFT + x as f64, y(*value)));
-            let points = points.collect::<Vec<_>>().join(" ");
-            let _ = writeln!(
-                svg,
-                "<polyline fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.5\" points=\"{points}\"/>"
-            );
-        }
+}
+
+/// Plots one quantity, with a line for each outcome. All lines share both scales.
+fn panel(svg: &mut String, top: f64, title: &str, outcomes: &[Outcome], value: Value) {
+    let ends = outcomes.iter().map(|outcome| outcome.end_ms);
+    let end_ms = ends.fold(1, u64::max);
+
+    let lines: Vec<Vec<u64>> = outcomes
+        .iter()
+        .map(|outcome| columns(&outcome.moments, end_ms, value))
+        .collect();
+    let most = lines.iter().flatten().copied().fold(1, u64::max);
+
+    axes(svg, top, title, most, end_ms);
+    for (line, colour) in lines.iter().zip(COLOURS) {
+        polyline(svg, top, line, most, colour);
     }
-    svg.push_str("</svg>\n");
-    svg
+}
+
+/// Draws one value for each pixel column, with `most` at the panel's top.
+fn polyline(svg: &mut String, top: f64, values: &[u64], most: u64, colour: &str) {
+    let mut points = Vec::new();
+    for (column, value) in values.iter().enumerate() {
+        let x = LEFT + column as f64;
+        let y = top + HEIGHT * (1.0 - *value as f64 / most as f64);
+        points.push(format!("{x:.0},{y:.1}"));
+    }
+
+    let points = points.join(" ");
+    let _ = writeln!(
+        svg,
+        "<polyline fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.5\" points=\"{points}\"/>"
+    );
 }
 
 /// The maximum in each pixel column; a column without samples repeats the last value.

@@ -51,47 +51,48 @@ pub async fn trace(grid: &Grid, since: Duration) -> Result<Trace, Failure> {
 
 /// One job of the trace; `None` if none of its tasks ran.
 async fn one(grid: &Grid, id: u64, begin: Timestamp) -> Result<Option<Job>, Failure> {
-    let job = grid
-        .jobs()
-        .get(GetJobRequest {
-            job_id: id,
-            ..GetJobRequest::default()
-        })
-        .await?;
-    // The first page of tasks is taken as a sample of a long array.
-    let tasks = grid
-        .jobs()
-        .list_tasks(ListTasksRequest {
-            job_id: id,
-            ..ListTasksRequest::default()
-        })
-        .await?
-        .tasks;
-    let ran: Vec<f64> = tasks
-        .iter()
-        .map(|task| task.seconds)
-        .filter(|seconds| *seconds > 0.0)
-        .collect();
-    if ran.is_empty() {
+    let request = GetJobRequest {
+        job_id: id,
+        ..GetJobRequest::default()
+    };
+    let job = grid.jobs().get(request).await?;
+    let Some(seconds) = mean_run_seconds(grid, id).await? else {
         return Ok(None);
-    }
-    let seconds = ran.iter().sum::<f64>() / ran.len() as f64;
-    let Resources {
-        cpu_milli,
-        memory_mib,
-        ..
-    } = job.spec.and_then(|spec| spec.resources).unwrap_or_default();
-    let submitted = times::between(begin, times::moment(job.create_time).unwrap_or(begin));
+    };
+
+    let resources: Resources = job.spec.and_then(|spec| spec.resources).unwrap_or_default();
+    let cpu_milli = match resources.cpu_milli {
+        0 => ONE_CPU_MILLI,
+        requested => requested,
+    };
+
+    let create_time = times::moment(job.create_time).unwrap_or(begin);
+    let since_begin = times::between(begin, create_time);
+
     Ok(Some(Job {
-        submit_ms: u64::try_from(submitted.as_millis()).unwrap_or_default(),
+        submit_ms: u64::try_from(since_begin.as_millis()).unwrap_or_default(),
         tasks: u32::try_from(job.task_count).unwrap_or(u32::MAX),
-        cpu_milli: if cpu_milli == 0 {
-            ONE_CPU_MILLI
-        } else {
-            cpu_milli
-        },
-        memory_mib,
+        cpu_milli,
+        memory_mib: resources.memory_mib,
         run_ms: (seconds * 1e3) as u64,
         queue: job.queue,
     }))
+}
+
+/// The mean run time of a job's tasks that ran. The first page of tasks is taken as a sample of a long array.
+async fn mean_run_seconds(grid: &Grid, job_id: u64) -> Result<Option<f64>, Failure> {
+    let request = ListTasksRequest {
+        job_id,
+        ..ListTasksRequest::default()
+    };
+    let page = grid.jobs().list_tasks(request).await?;
+
+    let mut run_times: Vec<f64> = page.tasks.iter().map(|task| task.seconds).collect();
+    run_times.retain(|seconds| *seconds > 0.0);
+    if run_times.is_empty() {
+        return Ok(None);
+    }
+
+    let total: f64 = run_times.iter().sum();
+    Ok(Some(total / run_times.len() as f64))
 }

@@ -2,7 +2,12 @@
 
 mod setup;
 
-use std::{fs, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use cli_base::{
     connection::context::Context,
@@ -88,52 +93,81 @@ pub struct Args {
 /// Simulates a trace, and shows the result.
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let named = setup::named_pools(&args, context).await?;
-    let trace = match (&args.trace, args.history) {
-        (Some(path), _) => trace_file::read(path, context)?,
-        (None, Some(since)) => history_trace::trace(&context.grid()?, since).await?,
-        (None, None) => {
-            return Err(Failure::usage("trace", "a trace is needed")
-                .hint("pass `--trace jobs.csv`, or `--history 30d` for the jobs of this grid"));
-        }
-    };
+    let trace = Arc::new(read_trace(&args, context).await?);
     let terms = setup::terms(&args, &named, &trace)?;
-    let trace = Arc::new(trace);
+
+    let is_single_pool = !args.all_pools && !args.default_pools;
     let pool = &terms.pools[0];
-    let is_single = !args.all_pools && !args.default_pools;
-    if is_single && (args.max.is_none() || args.cpus.is_none()) {
+    let has_implied_size = args.max.is_none() || args.cpus.is_none();
+    if is_single_pool && has_implied_size {
         let max = pool.max;
         let cpus = cpus(pool.machine.cpu_milli);
         context.note(&format!(
             "simulated up to {max} machines of {cpus} cpus; `--max` and `--cpus` change that"
         ));
     }
-    let runs = if is_single {
+
+    let runs = if is_single_pool {
         policies(&terms)
     } else {
         sizes(&terms, &trace)
     };
     let mut outcomes = play(&trace, &runs, context).await?;
-    if let Some(bound) = outcomes.last_mut().filter(|_| is_single) {
+
+    // The last policy is the bound, which is charged for the work alone.
+    if is_single_pool && let Some(bound) = outcomes.last_mut() {
         bound.machine_ms = trace.least_machine_ms(&pool.machine);
         bound.cost = pool.price.map(|price| price * bound.machine_hours());
     }
+
     show(context, &runs, &outcomes)?;
-    if outcomes[0].cost.is_none() && matches!(context.output.format(), Format::Table | Format::Wide)
-    {
-        context.note(match is_single {
-            true => "pass a machine's hourly `--price` to estimate the cost",
-            false => "to estimate the cost, give each pool a price with `millgrid pool set`",
-        });
+    let is_table = matches!(context.output.format(), Format::Table | Format::Wide);
+    if outcomes[0].cost.is_none() && is_table {
+        context.note(missing_price_note(is_single_pool));
     }
+
     if let Some(path) = &args.chart {
-        let names: Vec<&str> = runs.iter().take(2).map(|run| &*run.name).collect();
-        let svg = chart::draw(&outcomes[..names.len()], &names);
-        fs::write(path, svg).map_err(|error| Failure::file("write", path, &error))?;
-        context.note(&format!(
-            "{} shows machines and waiting tasks",
-            path.display()
-        ));
+        write_chart(path, &runs, &outcomes, context)?;
     }
+    Ok(())
+}
+
+async fn read_trace(args: &Args, context: &Context) -> Result<Trace, Failure> {
+    if let Some(path) = &args.trace {
+        return trace_file::read(path, context);
+    }
+
+    let Some(since) = args.history else {
+        let hint = "pass `--trace jobs.csv`, or `--history 30d` for the jobs of this grid";
+        return Err(Failure::usage("trace", "a trace is needed").hint(hint));
+    };
+    let grid = context.grid()?;
+    history_trace::trace(&grid, since).await
+}
+
+fn missing_price_note(is_single_pool: bool) -> &'static str {
+    if is_single_pool {
+        "pass a machine's hourly `--price` to estimate the cost"
+    } else {
+        "to estimate the cost, give each pool a price with `millgrid pool set`"
+    }
+}
+
+/// Draws the first two runs.
+fn write_chart(
+    path: &Path,
+    runs: &[Run],
+    outcomes: &[Outcome],
+    context: &Context,
+) -> Result<(), Failure> {
+    let names: Vec<&str> = runs.iter().take(2).map(|run| &*run.name).collect();
+    let svg = chart::draw(&outcomes[..names.len()], &names);
+    fs::write(path, svg).map_err(|error| Failure::file("write", path, &error))?;
+
+    context.note(&format!(
+        "{} shows machines and waiting tasks",
+        path.display()
+    ));
     Ok(())
 }
 

@@ -60,107 +60,177 @@ fn parse(origin: &Origin, bytes: Vec<u8>) -> Result<(Trace, Vec<String>), Failur
         Failure::usage("trace", format!("`{}`: {problem}", origin.name)).hint(HINT)
     };
     if Trace::is_workload_log(&bytes) {
-        return Ok((Trace::read(&bytes).map_err(malformed)?, Vec::new()));
+        let trace = Trace::read(&bytes).map_err(malformed)?;
+        return Ok((trace, Vec::new()));
     }
+
     let wanted = [&COLUMNS[..], &SACCT].concat();
     let content: Box<dyn Read> = Box::new(Cursor::new(bytes));
     let mut sheet = Sheet::open(origin.clone(), content, FormatOptions::default(), &wanted)?;
-    let columns = sheet.columns.clone();
-    let position = |name: &str| {
-        columns
-            .iter()
-            .position(|column| column.as_deref() == Some(name))
-    };
-    let is_sacct = position("Submit").is_some() && position(COLUMNS[0]).is_none();
-    if let Some(missing) = COLUMNS[..5]
-        .iter()
-        .find(|name| !is_sacct && position(name).is_none())
-    {
-        return Err(Failure::usage(
-            "trace",
-            format!("`{}` has no column `{missing}`", origin.name),
-        )
-        .hint(HINT));
+    let header = Header(sheet.columns.clone());
+
+    let is_sacct = header.has("Submit") && !header.has(COLUMNS[0]);
+    let required = &COLUMNS[..5];
+    if !is_sacct && let Some(missing) = required.iter().find(|name| !header.has(name)) {
+        let message = format!("`{}` has no column `{missing}`", origin.name);
+        return Err(Failure::usage("trace", message).hint(HINT));
     }
+
     let mut jobs = Vec::new();
     let mut record = StringRecord::new();
     while let Some(line) = sheet.next(&mut record)? {
-        let field = |name: &str| position(name).and_then(|at| record.get(at));
-        let fields = match is_sacct {
-            true => of_sacct(&field).map_err(|what| malformed(Malformed::Line { line, what }))?,
-            false => Some(COLUMNS.map(|name| field(name).unwrap_or_default().to_owned())),
+        let row = Row {
+            header: &header,
+            record: &record,
         };
-        let Some(mut fields) = fields else { continue };
-        if let Some(seconds) = moment(&fields[0]) {
-            fields[0] = seconds.to_string();
-        }
+        let fields = if is_sacct {
+            of_sacct(&row).map_err(|what| malformed(Malformed::Line { line, what }))?
+        } else {
+            Some(COLUMNS.map(|name| row.text(name)))
+        };
+        let Some(fields) = fields else { continue };
+
         if jobs.len() == MOST_JOBS {
             return Err(malformed(Malformed::TooLong));
         }
-        jobs.push(Job::of_fields(line, fields.each_ref().map(String::as_str)).map_err(malformed)?);
+        jobs.push(job_of(line, fields).map_err(malformed)?);
     }
-    Ok((Trace::new(jobs).map_err(malformed)?, sheet.into_notes()))
+
+    let trace = Trace::new(jobs).map_err(malformed)?;
+    Ok((trace, sheet.into_notes()))
+}
+
+/// The job with these fields, in the order of [`COLUMNS`]. Its submit time may be a date.
+fn job_of(line: u64, mut fields: [String; 6]) -> Result<Job, Malformed> {
+    let [submit_time, ..] = &mut fields;
+    if let Some(seconds) = moment(submit_time) {
+        *submit_time = seconds.to_string();
+    }
+
+    Job::of_fields(line, fields.each_ref().map(String::as_str))
+}
+
+/// The names of a table's columns.
+struct Header(Vec<Option<String>>);
+
+impl Header {
+    fn position(&self, name: &str) -> Option<usize> {
+        self.0
+            .iter()
+            .position(|column| column.as_deref() == Some(name))
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.position(name).is_some()
+    }
+}
+
+/// One line of a table, whose fields are found by name.
+struct Row<'a> {
+    header: &'a Header,
+    record: &'a StringRecord,
+}
+
+impl Row<'_> {
+    fn field(&self, name: &str) -> Option<&str> {
+        self.record.get(self.header.position(name)?)
+    }
+
+    /// A field, which is empty if the column is missing.
+    fn text(&self, name: &str) -> String {
+        self.field(name).unwrap_or_default().to_owned()
+    }
+
+    /// The field in the first of these columns that exists.
+    fn first_of(&self, names: &[&str]) -> Option<&str> {
+        names.iter().find_map(|name| self.field(name))
+    }
+
+    /// The number in the first of these columns that exists.
+    fn number(&self, names: &[&str]) -> Result<f64, String> {
+        let column = names[0];
+        let Some(text) = self.first_of(names) else {
+            return Err(format!("there is no column `{column}`"));
+        };
+
+        // Slurm shortens 2048 to `2K`.
+        let number = match text.strip_suffix('K') {
+            Some(digits) => digits.parse::<f64>().map(|number| number * 1024.0),
+            None => text.parse::<f64>(),
+        };
+        number.map_err(|_| format!("{column}: `{text}` isn't a number"))
+    }
 }
 
 /// The fields of a job in the order of [`COLUMNS`], with a task for each node; `None` for a step, or a job that never ran.
-fn of_sacct<'r>(field: &impl Fn(&str) -> Option<&'r str>) -> Result<Option<[String; 6]>, String> {
-    let any = |names: &[&str]| names.iter().find_map(|name| field(name));
-    let number = |names: &[&str]| {
-        let text = any(names).ok_or_else(|| format!("there is no column `{}`", names[0]))?;
-        // Slurm shortens 2048 to `2K`.
-        let (digits, factor) = text
-            .strip_suffix('K')
-            .map_or((text, 1.0), |digits| (digits, 1024.0));
-        digits
-            .parse::<f64>()
-            .map(|number| number * factor)
-            .map_err(|_| format!("{}: `{text}` isn't a number", names[0]))
-    };
-    let seconds = match (field("Elapsed"), field("Start"), field("End")) {
-        (Some(text), ..) => elapsed(text)
-            .ok_or_else(|| format!("Elapsed: `{text}` isn't a time like `1-02:30:00`"))?,
-        (None, Some(start), Some(end)) => moment(start)
-            .zip(moment(end))
-            .map_or(0.0, |(start, end)| end - start),
-        _ => number(&["ElapsedRaw"])
-            .map_err(|problem| problem.replace("`ElapsedRaw`", "`Elapsed`"))?,
-    };
-    let cpus = number(&["AllocCPUS", "NCPUS"])?;
-    if any(&["JobID", "JobIDRaw"]).is_some_and(|id| id.contains('.'))
-        || seconds <= 0.0
-        || cpus == 0.0
-    {
+fn of_sacct(row: &Row<'_>) -> Result<Option<[String; 6]>, String> {
+    let seconds = run_seconds(row)?;
+    let cpus = row.number(&["AllocCPUS", "NCPUS"])?;
+
+    let id = row.first_of(&["JobID", "JobIDRaw"]);
+    let is_step = id.is_some_and(|id| id.contains('.'));
+    let never_ran = seconds <= 0.0 || cpus == 0.0;
+    if is_step || never_ran {
         return Ok(None);
     }
-    let nodes = if field("NNodes").is_some() {
-        number(&["NNodes"])?.max(1.0)
-    } else {
-        1.0
+
+    let nodes = match row.field("NNodes") {
+        Some(_) => row.number(&["NNodes"])?.max(1.0),
+        None => 1.0,
     };
+    let cpus_per_node = cpus / nodes;
+    let memory_mib = memory_mib_per_node(row, nodes, cpus_per_node)?;
+
+    Ok(Some([
+        row.text("Submit"),
+        nodes.to_string(),
+        cpus_per_node.to_string(),
+        memory_mib.to_string(),
+        seconds.to_string(),
+        row.text("Partition"),
+    ]))
+}
+
+/// The run time of a job of `sacct`, from the first that exists of `Elapsed`, `Start` with `End`, and `ElapsedRaw`.
+fn run_seconds(row: &Row<'_>) -> Result<f64, String> {
+    if let Some(text) = row.field("Elapsed") {
+        return elapsed(text)
+            .ok_or_else(|| format!("Elapsed: `{text}` isn't a time like `1-02:30:00`"));
+    }
+
+    if let Some(start) = row.field("Start")
+        && let Some(end) = row.field("End")
+    {
+        return match (moment(start), moment(end)) {
+            (Some(start), Some(end)) => Ok(end - start),
+            _ => Ok(0.0),
+        };
+    }
+
+    row.number(&["ElapsedRaw"])
+        .map_err(|problem| problem.replace("`ElapsedRaw`", "`Elapsed`"))
+}
+
+fn memory_mib_per_node(row: &Row<'_>, nodes: f64, cpus_per_node: f64) -> Result<f64, String> {
+    let requested = row
+        .field("ReqMem")
+        .unwrap_or_default()
+        .trim_end_matches('?');
+
     // Older releases mark the amount as one for each cpu or node.
-    let memory = field("ReqMem").unwrap_or_default().trim_end_matches('?');
-    let factor = match memory.as_bytes().last() {
-        Some(b'c') => cpus / nodes,
+    let factor = match requested.as_bytes().last() {
+        Some(b'c') => cpus_per_node,
         Some(b'n') => 1.0,
         _ => 1.0 / nodes,
     };
-    let mib = match memory.trim_end_matches(['c', 'n']) {
+    let mib = match requested.trim_end_matches(['c', 'n']) {
         "" => 0,
         amount => slurm::mib(amount)
             .map_err(|problem| format!("ReqMem: {problem}"))?
             .unwrap_or_default(),
     };
-    let text = |name: &str| field(name).unwrap_or_default().to_owned();
-    let [tasks, cpus, mib, seconds] = [nodes, cpus / nodes, (mib as f64 * factor).ceil(), seconds]
-        .map(|number| number.to_string());
-    Ok(Some([
-        text("Submit"),
-        tasks,
-        cpus,
-        mib,
-        seconds,
-        text("Partition"),
-    ]))
+
+    Ok((mib as f64 * factor).ceil())
 }
 
 /// The seconds of `[D-][HH:]MM:SS`.

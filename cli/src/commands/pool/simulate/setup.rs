@@ -49,39 +49,19 @@ pub async fn named_pools(args: &Args, context: &Context) -> Result<Vec<v1::Pool>
 }
 
 pub fn terms(args: &Args, named: &[v1::Pool], trace: &Trace) -> Result<Terms, Failure> {
-    let is_used = |queue: &str| {
-        trace
-            .jobs()
-            .iter()
-            .any(|job| job.queue == queue || (job.queue.is_empty() && queue == "default"))
-    };
-    if let Some(queue) = args.preemptible.iter().find(|queue| !is_used(queue)) {
-        return Err(Failure::usage(
-            "preemptible",
-            format!("no job of the trace is in queue `{queue}`"),
-        )
-        .hint("name a value of the trace's `queue` column"));
+    for queue in &args.preemptible {
+        if !has_job_in(trace, queue) {
+            let message = format!("no job of the trace is in queue `{queue}`");
+            let hint = "name a value of the trace's `queue` column";
+            return Err(Failure::usage("preemptible", message).hint(hint));
+        }
     }
-    let mut pools: Vec<PoolTerms> = if args.default_pools {
-        DEFAULT_POOLS
-            .iter()
-            .map(|pool| pool.terms(args.max_cpus.unwrap_or(DEFAULT_MAX_CPUS)))
-            .collect()
-    } else if args.all_pools {
-        named.iter().map(|pool| of_grid(pool, trace)).collect()
-    } else {
-        let unnamed = v1::Pool {
-            name: "pool".to_owned(),
-            ..v1::Pool::default()
-        };
-        vec![PoolTerms {
-            shared_limit: None,
-            ..of_grid(named.first().unwrap_or(&unnamed), trace)
-        }]
-    };
-    pools
-        .iter_mut()
-        .try_for_each(|pool| apply_options(args, pool))?;
+
+    let mut pools = base_pools(args, named, trace);
+    for pool in &mut pools {
+        apply_options(args, pool)?;
+    }
+
     Ok(Terms {
         pools,
         spot_loss: args.spot_loss.unwrap_or_default(),
@@ -90,59 +70,84 @@ pub fn terms(args: &Args, named: &[v1::Pool], trace: &Trace) -> Result<Terms, Fa
     })
 }
 
+/// Whether the trace uses a queue. A job that names none is in `default`.
+fn has_job_in(trace: &Trace, queue: &str) -> bool {
+    let mut jobs = trace.jobs().iter();
+    jobs.any(|job| job.queue == queue || (job.queue.is_empty() && queue == "default"))
+}
+
+/// The pools to simulate, before the options change their settings.
+fn base_pools(args: &Args, named: &[v1::Pool], trace: &Trace) -> Vec<PoolTerms> {
+    if args.default_pools {
+        let max_cpus = args.max_cpus.unwrap_or(DEFAULT_MAX_CPUS);
+        return DEFAULT_POOLS
+            .iter()
+            .map(|pool| pool.terms(max_cpus))
+            .collect();
+    }
+    if args.all_pools {
+        return named.iter().map(|pool| of_grid(pool, trace)).collect();
+    }
+
+    let unnamed = v1::Pool {
+        name: "pool".to_owned(),
+        ..v1::Pool::default()
+    };
+    let mut single = of_grid(named.first().unwrap_or(&unnamed), trace);
+    single.shared_limit = None;
+    vec![single]
+}
+
 /// A pool's settings, with defaults for those that it lacks. Its first group of a known size stands for all.
 fn of_grid(pool: &v1::Pool, trace: &Trace) -> PoolTerms {
-    let machine = pool
-        .groups
-        .iter()
-        .find_map(|group| group.machine)
-        .unwrap_or_default();
-    let widest = trace
-        .jobs()
-        .iter()
-        .map(|job| job.cpu_milli)
-        .fold(DEFAULT_CPU_MILLI, u64::max);
-    let machine = Capacity {
-        cpu_milli: if machine.cpu_milli > 0 {
-            machine.cpu_milli
-        } else {
-            widest
-        },
-        memory_mib: if machine.memory_mib > 0 {
-            machine.memory_mib
-        } else {
-            DEFAULT_MEMORY_MIB
-        },
-        ..machine
+    let max = match pool.max {
+        0 => DEFAULT_MAX_MACHINES,
+        max => max,
     };
-    let new = PoolTerms::new(
-        &pool.name,
-        if pool.max > 0 {
-            pool.max
-        } else {
-            DEFAULT_MAX_MACHINES
-        },
-        machine,
-    );
-    let span =
-        |span: Option<prost_types::Duration>| Duration::try_from(span?).ok().map(milliseconds);
-    let expected_price = pool
-        .groups
-        .iter()
-        .find_map(|group| Some(group.expected_micros_an_hour? as f64 / 1e6));
+    let defaults = PoolTerms::new(&pool.name, max, machine_of(pool, trace));
+    let fixed_idle = pool.idle.filter(|_| !pool.auto_idle);
+
     PoolTerms {
         min: pool.min,
-        idle_ms: span(pool.idle.filter(|_| !pool.auto_idle)),
-        boot_ms: span(pool.boot).unwrap_or(new.boot_ms),
-        backlog_ms: span(pool.backlog),
-        price: pool
-            .groups
-            .iter()
-            .find_map(|group| price_of(pool, group))
-            .or(expected_price),
+        idle_ms: span_ms(fixed_idle),
+        boot_ms: span_ms(pool.boot).unwrap_or(defaults.boot_ms),
+        backlog_ms: span_ms(pool.backlog),
+        price: hourly_price(pool),
         shared_limit: pool.shared_limit.clone(),
-        ..new
+        ..defaults
     }
+}
+
+/// The size of a pool's machines. Where it is unknown, it is large enough for every task of the trace.
+fn machine_of(pool: &v1::Pool, trace: &Trace) -> Capacity {
+    let known = pool.groups.iter().find_map(|group| group.machine);
+    let mut machine = known.unwrap_or_default();
+
+    if machine.cpu_milli == 0 {
+        let requests = trace.jobs().iter().map(|job| job.cpu_milli);
+        machine.cpu_milli = requests.fold(DEFAULT_CPU_MILLI, u64::max);
+    }
+    if machine.memory_mib == 0 {
+        machine.memory_mib = DEFAULT_MEMORY_MIB;
+    }
+    machine
+}
+
+/// The price of the first group that has one, or else the first expected price.
+fn hourly_price(pool: &v1::Pool) -> Option<f64> {
+    let groups = &pool.groups;
+    if let Some(price) = groups.iter().find_map(|group| price_of(pool, group)) {
+        return Some(price);
+    }
+
+    let micros = groups
+        .iter()
+        .find_map(|group| group.expected_micros_an_hour)?;
+    Some(micros as f64 / 1e6)
+}
+
+fn span_ms(span: Option<prost_types::Duration>) -> Option<u64> {
+    Duration::try_from(span?).ok().map(milliseconds)
 }
 
 fn apply_options(args: &Args, pool: &mut PoolTerms) -> Result<(), Failure> {
