@@ -25,7 +25,7 @@ use cli_base::{
 };
 use ratatui::{
     DefaultTerminal,
-    crossterm::event::{self, Event, KeyCode, KeyModifiers},
+    crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers},
 };
 use tokio::{
     sync::mpsc,
@@ -95,48 +95,51 @@ async fn interact(
     grid: &client::Grid,
     model: &RefCell<Model>,
 ) -> Result<u8, Failure> {
-    let board = RefCell::default();
+    let board: RefCell<LiveJobList> = RefCell::default();
     let mut events = events();
     let mut frames = interval(REDRAW_INTERVAL);
     frames.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut tables = Box::pin(feeds::grid(grid, model));
-    let mut jobs = Box::pin(feeds::jobs(grid, false, &board));
-    let mut opened = Box::pin(feeds::opened(grid, None, model));
+
+    let mut grid_feed = Box::pin(feeds::grid(grid, model));
+    let mut jobs_feed = Box::pin(feeds::jobs(grid, false, &board));
+    let mut opened_feed = Box::pin(feeds::opened(grid, None, model));
+
     loop {
         tokio::select! {
             biased;
             event = events.recv() => match event {
-                None => return Err(Failure::local("can't read from the terminal").hint("`millgrid top --once` needs no terminal")),
+                None => return Err(unreadable_terminal()),
                 Some(Event::Key(key)) => {
-                    match (key.code, key.modifiers) {
-                        (KeyCode::Char('c'), KeyModifiers::CONTROL) => return Ok(130),
-                        (KeyCode::Char('q'), _) => return Ok(0),
-                        _ => {}
+                    if let Some(code) = exit_code_of(key) {
+                        return Ok(code);
                     }
+
                     let mut now = model.borrow_mut();
                     let was_opened = now.opened;
                     let was_active_only = now.active_only;
                     now.press(key.code, &board.borrow());
+
+                    // A feed starts over when the key has changed what it follows.
                     if now.opened != was_opened {
-                        opened = Box::pin(feeds::opened(grid, now.opened, model));
+                        opened_feed = Box::pin(feeds::opened(grid, now.opened, model));
                     }
                     if now.active_only != was_active_only {
-                        jobs = Box::pin(feeds::jobs(grid, now.active_only, &board));
+                        jobs_feed = Box::pin(feeds::jobs(grid, now.active_only, &board));
                     }
                 }
                 Some(_) => {}
             },
             _ = frames.tick() => {
-                let mut model = model.borrow_mut();
-                model.silence = model.heard.and_then(live_list::silence);
-                if !(take(&mut model.changed) | take(&mut board.borrow_mut().changed)) && model.silence.is_none() {
+                let needs_redraw = take_changes(&mut model.borrow_mut(), &mut board.borrow_mut());
+                if !needs_redraw {
                     continue;
                 }
             }
-            Err(error) = &mut tables => return Err(error.into()),
-            Err(error) = &mut jobs => return Err(error.into()),
-            never = &mut opened => match never {},
+            Err(error) = &mut grid_feed => return Err(error.into()),
+            Err(error) = &mut jobs_feed => return Err(error.into()),
+            never = &mut opened_feed => match never {},
         }
+
         if events.is_empty() {
             terminal.draw(|frame| {
                 draw::screen(frame, &model.borrow(), &board.borrow(), colour::is_wanted())
@@ -145,6 +148,29 @@ async fn interact(
             frames.reset();
         }
     }
+}
+
+fn unreadable_terminal() -> Failure {
+    Failure::local("can't read from the terminal").hint("`millgrid top --once` needs no terminal")
+}
+
+/// The exit code, if this key ends the program.
+fn exit_code_of(key: KeyEvent) -> Option<u8> {
+    match key.code {
+        KeyCode::Char('c') if key.modifiers == KeyModifiers::CONTROL => Some(130),
+        KeyCode::Char('q') => Some(0),
+        _ => None,
+    }
+}
+
+/// Updates the warning about a silent grid, and clears the flags of change. Returns whether the screen is out of date,
+/// which it always is while that warning counts the seconds.
+fn take_changes(model: &mut Model, board: &mut LiveJobList) -> bool {
+    model.silence = model.heard.and_then(live_list::silence);
+    let has_model_changed = take(&mut model.changed);
+    let has_board_changed = take(&mut board.changed);
+
+    has_model_changed || has_board_changed || model.silence.is_some()
 }
 
 /// Keys and changes of size, from a thread that ends with the process.

@@ -28,60 +28,42 @@ const SHOWN_FAILURE_GROUPS: usize = 4;
 
 /// Draws everything.
 pub fn screen(frame: &mut Frame, model: &Model, board: &LiveJobList, coloured: bool) {
-    let [head, body, foot] = Layout::vertical([
+    let heights = [
         Constraint::Length(1),
         Constraint::Fill(1),
         Constraint::Length(1),
-    ])
-    .areas(frame.area());
-    let tabs = Tab::ALL.map(|tab| {
-        let name = Span::from(format!(" {} {} ", tab as usize + 1, tab.name()));
-        if tab == model.tab {
-            name.reversed()
-        } else {
-            name
-        }
-    });
-    frame.render_widget(
-        Line::from_iter(
-            tabs.into_iter()
-                .chain([format!("  {}", model.summary).into()]),
-        ),
-        head,
-    );
+    ];
+    let [head, body, foot] = Layout::vertical(heights).areas(frame.area());
+
+    frame.render_widget(tab_bar(model), head);
+
     let mut panes = Panes {
         frame,
         model,
         board,
         coloured,
     };
-    let keys = match model.opened {
-        Some(OpenedJob {
-            job_id,
-            log: Some(index),
-            ..
-        }) => {
-            panes.log(body, &format!("Log of {job_id}.{index}"));
-            "arrows scroll   End follow   Esc back   q quit"
-        }
-        Some(opened) => {
-            panes.job(body, opened);
-            "arrows select   Enter log   f failed   r running   Esc back   q quit"
-        }
-        None if model.tab == Tab::Jobs => {
-            panes.overview(body);
-            "arrows select   Enter tasks   a active or all   1-4 lists   q quit"
-        }
-        None => {
-            panes.list(body, model.tab.name());
-            "arrows scroll   1-4 lists   q quit"
-        }
-    };
+    let key_help = panes.body(body);
+
     let trouble = model.silence.as_ref().or(model.refusal.as_ref());
-    frame.render_widget(
-        trouble.map_or(line(keys), |trouble| line(trouble).bold().reversed()),
-        foot,
-    );
+    let footer = match trouble {
+        Some(trouble) => line(trouble).bold().reversed(),
+        None => line(key_help),
+    };
+    frame.render_widget(footer, foot);
+}
+
+/// The tabs with their keys, followed by the grid's summary.
+fn tab_bar(model: &Model) -> Line<'static> {
+    let mut spans = Vec::new();
+    for tab in Tab::ALL {
+        let label = Span::from(format!(" {} {} ", tab as usize + 1, tab.name()));
+        let is_current = tab == model.tab;
+        spans.push(if is_current { label.reversed() } else { label });
+    }
+
+    spans.push(Span::from(format!("  {}", model.summary)));
+    Line::from(spans)
 }
 
 fn line(text: &str) -> Line<'static> {
@@ -96,6 +78,32 @@ struct Panes<'a, 'f> {
 }
 
 impl Panes<'_, '_> {
+    /// Draws the view that the user is in, and returns the help for its keys.
+    fn body(&mut self, area: Rect) -> &'static str {
+        match self.model.opened {
+            Some(OpenedJob {
+                job_id,
+                log: Some(index),
+                ..
+            }) => {
+                self.log(area, &format!("Log of {job_id}.{index}"));
+                "arrows scroll   End follow   Esc back   q quit"
+            }
+            Some(opened) => {
+                self.job(area, opened);
+                "arrows select   Enter log   f failed   r running   Esc back   q quit"
+            }
+            None if self.model.tab == Tab::Jobs => {
+                self.overview(area);
+                "arrows select   Enter tasks   a active or all   1-4 lists   q quit"
+            }
+            None => {
+                self.list(area, self.model.tab.name());
+                "arrows scroll   1-4 lists   q quit"
+            }
+        }
+    }
+
     fn overview(&mut self, mut area: Rect) {
         if area.width >= WIDE_LAYOUT_COLUMNS {
             let [jobs, side] =
@@ -191,37 +199,48 @@ impl Panes<'_, '_> {
             .skip(first)
             .take(page_lines)
             .collect();
-        let part = if count > page_lines {
-            format!("{}-{} of ", first + 1, first + table.rows.len())
+
+        let title = if count > page_lines {
+            let last = first + table.rows.len();
+            format!("{title} ({}-{last} of {count})", first + 1)
         } else {
-            String::new()
+            format!("{title} ({count})")
         };
-        let area = self.heading(area, &format!("{title} ({part}{count})"));
-        while !table.fit(area.width.into()) && table.headers.len() > 1 {
+        let area = self.heading(area, &title);
+
+        let max_width = usize::from(area.width);
+        while !table.fit(max_width) && table.headers.len() > 1 {
             table.headers.pop();
         }
-        let cell = |(column, text): (usize, &String)| {
-            let colour = table.colour(column, text).filter(|_| self.coloured);
-            Cell::from(text.clone()).style(colour.map_or(Style::new(), |colour| {
-                Style::new().fg(Color::Indexed(colour))
-            }))
-        };
-        let rows = table.rows.iter().enumerate().map(|(at, cells)| {
-            let row = Row::new(cells.iter().take(table.headers.len()).enumerate().map(cell));
-            if selected == Some(first + at) {
-                row.reversed()
-            } else {
-                row
-            }
-        });
+
+        let mut rows = Vec::new();
+        for (at, texts) in table.rows.iter().enumerate() {
+            let row = self.row(&table, texts);
+            let is_selected = selected == Some(first + at);
+            rows.push(if is_selected { row.reversed() } else { row });
+        }
+
         let widths = table
             .widths()
             .into_iter()
-            .map(|width| width.min(area.width.into()) as u16);
-        let widget =
-            widgets::Table::new(rows, widths).header(Row::new(table.headers.clone()).bold());
-        self.frame
-            .render_widget(widget.column_spacing(GAP as u16), area);
+            .map(|width| width.min(max_width) as u16);
+        let widget = widgets::Table::new(rows, widths)
+            .header(Row::new(table.headers.clone()).bold())
+            .column_spacing(GAP as u16);
+        self.frame.render_widget(widget, area);
+    }
+
+    /// One row of a table, with a cell for each column that has a header.
+    fn row(&self, table: &Table, texts: &[String]) -> Row<'static> {
+        let mut cells = Vec::new();
+        for (column, text) in texts.iter().take(table.headers.len()).enumerate() {
+            let style = match table.colour(column, text) {
+                Some(colour) if self.coloured => Style::new().fg(Color::Indexed(colour)),
+                _ => Style::new(),
+            };
+            cells.push(Cell::from(text.clone()).style(style));
+        }
+        Row::new(cells)
     }
 
     /// Draws a rule with a title; returns the room below it.

@@ -162,52 +162,63 @@ impl Model {
     /// Obeys a key.
     pub fn press(&mut self, key: KeyCode, board: &LiveJobList) {
         let page = self.page.get().max(1) as isize;
-        match (key, self.opened) {
-            (KeyCode::Char(digit @ '1'..='4'), _) => self.turn_to(digit as usize - '1' as usize),
-            (KeyCode::Tab, _) => self.turn_to(self.tab as usize + 1),
-            (KeyCode::BackTab, _) => self.turn_to(self.tab as usize + Tab::ALL.len() - 1),
-            (KeyCode::Up | KeyCode::Char('k'), _) => self.step(-1, board),
-            (KeyCode::Down | KeyCode::Char('j'), _) => self.step(1, board),
-            (KeyCode::PageUp, _) => self.step(-page, board),
-            (KeyCode::PageDown, _) => self.step(page, board),
-            (KeyCode::Home | KeyCode::Char('g'), _) => self.step(-isize::MAX, board),
-            (KeyCode::End | KeyCode::Char('G'), _) => self.step(isize::MAX, board),
-            (KeyCode::Left, _) => self.log.left = self.log.left.saturating_sub(SCROLL_COLUMNS),
-            (KeyCode::Right, _) => {
+        let is_on_jobs_tab = self.tab == Tab::Jobs;
+        let shows_job_list = is_on_jobs_tab && self.opened.is_none();
+        let shows_log = self.opened.is_some_and(|opened| opened.log.is_some());
+
+        match key {
+            KeyCode::Char(digit @ '1'..='4') => self.turn_to(digit as usize - '1' as usize),
+            KeyCode::Tab => self.turn_to(self.tab as usize + 1),
+            KeyCode::BackTab => self.turn_to(self.tab as usize + Tab::ALL.len() - 1),
+
+            KeyCode::Up | KeyCode::Char('k') => self.step(-1, board),
+            KeyCode::Down | KeyCode::Char('j') => self.step(1, board),
+            KeyCode::PageUp => self.step(-page, board),
+            KeyCode::PageDown => self.step(page, board),
+            KeyCode::Home | KeyCode::Char('g') => self.step(-isize::MAX, board),
+            KeyCode::End | KeyCode::Char('G') => self.step(isize::MAX, board),
+            KeyCode::Left => self.log.left = self.log.left.saturating_sub(SCROLL_COLUMNS),
+            KeyCode::Right => {
                 self.log.left = (self.log.left + SCROLL_COLUMNS).min(log::LINE_BYTES as u16)
             }
-            (KeyCode::Char('a'), None) if self.tab == Tab::Jobs => {
-                self.active_only = !self.active_only
-            }
-            (KeyCode::Char(letter @ ('f' | 'r')), Some(opened @ OpenedJob { log: None, .. })) => {
-                let state = if letter == 'f' {
-                    v1::TaskState::Failed
-                } else {
-                    v1::TaskState::Running
-                };
-                self.tasks = Table::default();
-                self.open(Some(OpenedJob {
-                    only: (opened.only != Some(state)).then_some(state),
-                    ..opened
-                }));
-            }
-            (KeyCode::Enter, None | Some(OpenedJob { log: None, .. })) if self.tab == Tab::Jobs => {
-                self.enter(board)
-            }
-            (
-                KeyCode::Esc | KeyCode::Backspace,
-                Some(OpenedJob {
-                    job_id, log: None, ..
-                }),
-            ) => {
-                self.selected = job_id.to_string();
-                self.open(None);
-            }
-            (KeyCode::Esc | KeyCode::Backspace, Some(opened)) => self.open(Some(OpenedJob {
+
+            KeyCode::Char('a') if shows_job_list => self.active_only = !self.active_only,
+            KeyCode::Char('f') if !shows_log => self.toggle_task_filter(v1::TaskState::Failed),
+            KeyCode::Char('r') if !shows_log => self.toggle_task_filter(v1::TaskState::Running),
+
+            KeyCode::Enter if is_on_jobs_tab && !shows_log => self.enter(board),
+            KeyCode::Esc | KeyCode::Backspace => self.go_back(),
+            _ => {}
+        }
+    }
+
+    /// Shows only the opened job's tasks in this state, or all again if that filter was on.
+    fn toggle_task_filter(&mut self, state: v1::TaskState) {
+        let Some(mut opened) = self.opened else {
+            return;
+        };
+
+        let was_on = opened.only == Some(state);
+        opened.only = if was_on { None } else { Some(state) };
+
+        self.tasks = Table::default();
+        self.open(Some(opened));
+    }
+
+    /// Returns from a log to its job's tasks, or from those to the list, where that job is then selected.
+    fn go_back(&mut self) {
+        let Some(opened) = self.opened else {
+            return;
+        };
+
+        if opened.log.is_some() {
+            self.open(Some(OpenedJob {
                 log: None,
                 ..opened
-            })),
-            _ => {}
+            }));
+        } else {
+            self.selected = opened.job_id.to_string();
+            self.open(None);
         }
     }
 
