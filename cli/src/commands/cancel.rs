@@ -7,7 +7,7 @@ use cli_base::{
     tracking::targets::{ACTIVE_STATES, Targets},
     view::counted,
 };
-use proto::v1::CancelJobRequest;
+use proto::v1::{CancelJobRequest, Job};
 
 /// Arguments of cancel.
 #[derive(Debug, Clone, clap::Args)]
@@ -32,18 +32,10 @@ pub struct Args {
 
 /// Cancels jobs and tasks; what had ended stays as it is.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
-    if let Some(part) = args
-        .targets
-        .selectors
-        .iter()
-        .find(|selector| args.cascade && !selector.tasks.is_empty())
-    {
-        return Err(Failure::usage(
-            "cascade",
-            format!("`{part}` selects tasks, but dependencies are between whole jobs"),
-        )
-        .hint("cancel the whole job, or omit `--cascade`"));
+    if args.cascade {
+        require_whole_jobs(&args.targets)?;
     }
+
     let grid = context.grid()?;
     let reason = args.reason.unwrap_or_default();
     let cancel = async |job_id, ranges| {
@@ -56,20 +48,41 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
             grace: args.grace.map(proto_duration),
             only_unstarted: false,
         };
-        let answer = grid.jobs().cancel(request).await?;
-        if !answer.note.is_empty() {
-            context.note(&answer.note);
-        } else {
-            context.done(&format!(
-                "job {job_id}: {} cancelled",
-                counted(answer.cancelled, "task")
-            ));
-        }
-        Ok(answer.job.unwrap_or_default())
+        cancel_job(request, &grid, context).await
     };
-    args.targets
+
+    let chosen = args
+        .targets
         .choose("cancel", ACTIVE_STATES, &grid, context)
-        .await?
-        .change(context, cancel)
-        .await
+        .await?;
+    chosen.change(context, cancel).await
+}
+
+/// Refuses `--cascade` for a part of a job.
+fn require_whole_jobs(targets: &Targets) -> Result<(), Failure> {
+    let mut selectors = targets.selectors.iter();
+    let Some(part) = selectors.find(|selector| !selector.tasks.is_empty()) else {
+        return Ok(());
+    };
+
+    let message = format!("`{part}` selects tasks, but dependencies are between whole jobs");
+    Err(Failure::usage("cascade", message).hint("cancel the whole job, or omit `--cascade`"))
+}
+
+/// Sends one request, and reports its effect.
+async fn cancel_job(
+    request: CancelJobRequest,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<Job, Failure> {
+    let job_id = request.job_id;
+    let answer = grid.jobs().cancel(request).await?;
+
+    if answer.note.is_empty() {
+        let tasks = counted(answer.cancelled, "task");
+        context.done(&format!("job {job_id}: {tasks} cancelled"));
+    } else {
+        context.note(&answer.note);
+    }
+    Ok(answer.job.unwrap_or_default())
 }

@@ -85,42 +85,61 @@ async fn upload(from: &Path, to: Location, args: &Args, context: &Context) -> Re
 }
 
 async fn download(
-    from: Location,
+    mut from: Location,
     to: &Path,
     args: &Args,
     context: &Context,
 ) -> Result<(), Failure> {
     let store = store(&from, args, context).await;
     if !from.is_prefix() && !args.recursive {
-        let name = from.key.rsplit('/').next().unwrap_or_default();
-        let folder = to.is_dir() || to.as_os_str().to_string_lossy().ends_with('/');
-        let file = if folder { to.join(name) } else { to.to_owned() };
-        store.get(&from, &file).await?;
-        context.note(&format!("{from} -> {}", file.display()));
-        return Ok(());
+        return download_object(&store, &from, to, context).await;
     }
-    let from = if from.is_prefix() {
-        from
+
+    if !from.is_prefix() {
+        from.key.push('/');
+    }
+    download_prefix(&store, &from, to, context).await
+}
+
+async fn download_object(
+    store: &Store,
+    from: &Location,
+    to: &Path,
+    context: &Context,
+) -> Result<(), Failure> {
+    let name = from.key.rsplit('/').next().unwrap_or_default();
+    let is_directory = to.is_dir() || to.as_os_str().to_string_lossy().ends_with('/');
+    let file = if is_directory {
+        to.join(name)
     } else {
-        Location {
-            key: format!("{}/", from.key),
-            ..from
-        }
+        to.to_owned()
     };
-    let objects = store.list(&from).await?;
+
+    store.get(from, &file).await?;
+    context.note(&format!("{from} -> {}", file.display()));
+    Ok(())
+}
+
+async fn download_prefix(
+    store: &Store,
+    from: &Location,
+    to: &Path,
+    context: &Context,
+) -> Result<(), Failure> {
+    let objects = store.list(from).await?;
     if objects.is_empty() {
-        return Err(
-            Failure::not_found(format!("there are no objects under {from}"))
-                .hint("check the prefix; to copy a single object, omit the trailing `/`"),
-        );
+        let hint = "check the prefix; to copy a single object, omit the trailing `/`";
+        return Err(Failure::not_found(format!("there are no objects under {from}")).hint(hint));
     }
+
     for object in &objects {
         let below = object.key.strip_prefix(&from.key).unwrap_or(&object.key);
-        if below.is_empty() || below.ends_with('/') {
-            continue;
+        let is_directory_marker = below.is_empty() || below.ends_with('/');
+        if !is_directory_marker {
+            store.get(object, &destination::below(to, below)?).await?;
         }
-        store.get(object, &destination::below(to, below)?).await?;
     }
+
     context.note(&format!("{} objects -> {}", objects.len(), to.display()));
     Ok(())
 }

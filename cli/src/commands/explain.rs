@@ -30,75 +30,101 @@ pub struct Args {
 /// Says why jobs and tasks are where they are.
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     for selector in &args.selectors {
-        if !selector.tasks.is_empty() && selector.single().is_none() {
-            return Err(
-                Failure::usage("", format!("`{selector}` names several tasks"))
-                    .hint("select one task, e.g. `42.7`, or the whole job"),
-            );
+        let names_several_tasks = !selector.tasks.is_empty() && selector.single().is_none();
+        if names_several_tasks {
+            let hint = "select one task, e.g. `42.7`, or the whole job";
+            return Err(Failure::usage("", format!("`{selector}` names several tasks")).hint(hint));
         }
     }
+
     let grid = context.grid()?;
-    let mut all = Vec::new();
+    let mut explanations = Vec::new();
     for selector in &args.selectors {
-        let job_id = context::job_id(&grid, selector.job).await?;
-        let answer = grid
-            .jobs()
-            .explain(ExplainJobRequest {
-                job_id,
-                index: selector.single(),
-            })
-            .await?;
-        let mut explanation = Explanation::from(&answer);
-        explanation.log_tail = log::tail(&answer, &grid).await;
-        if answer.job_state() == v1::JobState::Running {
-            explanation.stragglers = task_reports::stragglers(&grid, job_id, answer.index).await;
-        }
-        let job = if answer.attempts.is_empty() {
-            None
-        } else {
-            Some(context::job(&grid, job_id).await?)
-        };
-        explanation.row = rows::json(&row(&answer, &grid).await?);
-        if let Some(job) = job
-            .as_ref()
-            .filter(|job| answer.index.is_none() && details::has_failed_rows(job))
-        {
-            explanation.shared_values = details::compare(&grid, job).await?.1.findings(job);
-        }
-        if context.output.format() != Format::Json {
-            context
-                .output
-                .one(&explanation, &explanation.id(), || explanation.screen())?;
-        }
-        if matches!(context.output.format(), Format::Table | Format::Wide)
-            && let Ok(job) = context::job(&grid, job_id).await
-            && let Some(warning) = slurm_fallback::warning(&job, selector.single(), &grid).await
-        {
-            output::line(&format!("warning: {warning}"))?;
-        }
-        if let Some(mut job) = job {
-            missing_file::hint(&job, &grid, context).await;
-            if let Some((index, last)) = answer.index.zip(answer.attempts.last()) {
-                let own = v1::FailureGroup {
-                    cause: last.cause,
-                    count: 1,
-                    indexes: vec![index],
-                    ..Default::default()
-                };
-                job.failures =
-                    Vec::from_iter((answer.state() == v1::TaskState::Failed).then_some(own));
-            }
-            advice::tell(&job, &grid, context).await;
-        }
-        all.push(explanation);
+        explanations.push(explain(selector, &grid, context).await?);
     }
-    if context.output.format() == Format::Json {
-        match all.as_slice() {
-            [only] => context.output.one(only, "", String::new)?,
-            many => context.output.one(&many, "", String::new)?,
+
+    if context.output.format() != Format::Json {
+        return Ok(());
+    }
+    match explanations.as_slice() {
+        [only] => context.output.one(only, "", String::new),
+        many => context.output.one(&many, "", String::new),
+    }
+}
+
+/// Explains one job or task. The result is printed at once, except as JSON, which is one document for all selectors.
+async fn explain(
+    selector: &Selector,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<Explanation, Failure> {
+    let job_id = context::job_id(grid, selector.job).await?;
+    let index = selector.single();
+    let request = ExplainJobRequest { job_id, index };
+    let answer = grid.jobs().explain(request).await?;
+
+    let mut explanation = Explanation::from(&answer);
+    explanation.log_tail = log::tail(&answer, grid).await;
+    if answer.job_state() == v1::JobState::Running {
+        explanation.stragglers = task_reports::stragglers(grid, job_id, answer.index).await;
+    }
+
+    let attempted_job = if answer.attempts.is_empty() {
+        None
+    } else {
+        Some(context::job(grid, job_id).await?)
+    };
+    explanation.row = rows::json(&row(&answer, grid).await?);
+    if let Some(job) = &attempted_job
+        && answer.index.is_none()
+        && details::has_failed_rows(job)
+    {
+        let (_, failures) = details::compare(grid, job).await?;
+        explanation.shared_values = failures.findings(job);
+    }
+
+    let format = context.output.format();
+    if format != Format::Json {
+        context
+            .output
+            .one(&explanation, &explanation.id(), || explanation.screen())?;
+    }
+    if matches!(format, Format::Table | Format::Wide)
+        && let Ok(job) = context::job(grid, job_id).await
+        && let Some(warning) = slurm_fallback::warning(&job, index, grid).await
+    {
+        output::line(&format!("warning: {warning}"))?;
+    }
+
+    if let Some(job) = attempted_job {
+        give_hints(job, &answer, grid, context).await;
+    }
+    Ok(explanation)
+}
+
+/// Prints hints about failures. If one task is explained, the advice covers only its own failure.
+async fn give_hints(
+    mut job: v1::Job,
+    answer: &v1::Explanation,
+    grid: &client::Grid,
+    context: &Context,
+) {
+    missing_file::hint(&job, grid, context).await;
+
+    if let Some(index) = answer.index
+        && let Some(last) = answer.attempts.last()
+    {
+        job.failures.clear();
+        if answer.state() == v1::TaskState::Failed {
+            job.failures.push(v1::FailureGroup {
+                cause: last.cause,
+                count: 1,
+                indexes: vec![index],
+                ..Default::default()
+            });
         }
     }
-    Ok(())
+    advice::tell(&job, grid, context).await;
 }
 
 /// The row of the task that an explanation is about; empty if there is none.

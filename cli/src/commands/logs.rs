@@ -55,136 +55,195 @@ pub struct Args {
 
 /// Shows what tasks wrote.
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
-    let stream = match (args.stdout, args.stderr) {
-        (true, _) => LogStream::Stdout,
-        (_, true) => LogStream::Stderr,
-        _ => LogStream::Unspecified,
-    };
-    let selection = Selection {
-        stream,
-        attempt: args.attempt.unwrap_or_default(),
-        all_to_stderr: false,
-        status: None,
-        quiet: context.globals.quiet,
-        grep: args.grep.clone(),
-        since: args
-            .since
-            .and_then(|since| jiff::Timestamp::now().checked_sub(since).ok()),
-        named: args.selectors.len() > 1,
-        function: None,
-    };
+    let common = args.selection(context);
     let grid = if args.follow {
         context.patient_grid()?
     } else {
         context.grid()?
     };
-    let mut jobs = Vec::new();
+
+    let mut sources = Vec::new();
     for selector in &args.selectors {
-        let job = context::job(&grid, context::job_id(&grid, selector.job).await?).await?;
-        let function = call_frames::function(&job).filter(|_| !args.stdout);
-        jobs.push((
+        let job_id = context::job_id(&grid, selector.job).await?;
+        let job = context::job(&grid, job_id).await?;
+        let selection = Selection {
+            function: call_frames::function(&job).filter(|_| !args.stdout),
+            ..common.clone()
+        };
+        sources.push(LogSource {
             selector,
             job,
-            Selection {
-                function,
-                ..selection.clone()
-            },
-        ));
+            selection,
+        });
     }
-    let mut whole = Vec::new();
-    let mut listed = Vec::new();
-    for (selector, job, selection) in &jobs {
-        let follows_whole_job = args.follow
-            && selector.tasks.is_empty()
-            && args.tail.is_none()
-            && args.attempt.is_none();
-        let never_started = outcome::job_ended(job) && job.start_time.is_none();
 
-        if follows_whole_job && !never_started {
-            whole.push(follow::job(&grid, job, selection));
+    let mut whole_jobs = Vec::new();
+    let mut listed_tasks = Vec::new();
+    for source in &sources {
+        let never_started = outcome::job_ended(&source.job) && source.job.start_time.is_none();
+        if args.follows_whole_job(source.selector) && !never_started {
+            whole_jobs.push(follow::job(&grid, &source.job, &source.selection));
         } else {
-            listed.extend(in_order(&grid, (selector, job), &args, selection, context).await?);
+            listed_tasks.extend(in_order(&grid, source, &args, context).await?);
         }
     }
-    tokio::try_join!(follow::tasks(&grid, listed), try_join_all(whole))?;
+
+    tokio::try_join!(follow::tasks(&grid, listed_tasks), try_join_all(whole_jobs))?;
     Ok(())
+}
+
+/// The job that one selector names, and the lines to show of it.
+struct LogSource<'a> {
+    selector: &'a Selector,
+    job: v1::Job,
+    selection: Selection,
+}
+
+impl Args {
+    /// The part of the selection that is the same for all jobs.
+    fn selection(&self, context: &Context) -> Selection {
+        let stream = if self.stdout {
+            LogStream::Stdout
+        } else if self.stderr {
+            LogStream::Stderr
+        } else {
+            LogStream::Unspecified
+        };
+        let since = self
+            .since
+            .and_then(|since| jiff::Timestamp::now().checked_sub(since).ok());
+
+        Selection {
+            stream,
+            attempt: self.attempt.unwrap_or_default(),
+            all_to_stderr: false,
+            status: None,
+            quiet: context.globals.quiet,
+            grep: self.grep.clone(),
+            since,
+            named: self.selectors.len() > 1,
+            function: None,
+        }
+    }
+
+    fn follows_whole_job(&self, selector: &Selector) -> bool {
+        self.follow && selector.tasks.is_empty() && self.tail.is_none() && self.attempt.is_none()
+    }
 }
 
 /// Prints the selected logs in the order of the array, page by page. With `--follow` it prints their tails alone, and
 /// returns where to go on.
 async fn in_order(
     grid: &client::Grid,
-    (selector, job): (&Selector, &v1::Job),
+    source: &LogSource<'_>,
     args: &Args,
-    selection: &Selection,
     context: &Context,
 ) -> Result<Vec<(ReadLogsRequest, Printer)>, Failure> {
-    let several = job.task_count > 1 && selector.single().is_none();
+    let LogSource {
+        selector,
+        job,
+        selection,
+    } = source;
+    let has_several_tasks = job.task_count > 1 && selector.single().is_none();
     let mut list = ListTasksRequest {
         job_id: job.id,
         ranges: selector.tasks.clone(),
         attempts: true,
         ..Default::default()
     };
+
     let mut to_follow = Vec::new();
-    let mut latest = 0;
-    let mut have_all_ended = true;
-    let mut first_state = None;
+    let mut summary = TaskSummary::default();
     loop {
         let page = grid.jobs().list_tasks(list.clone()).await?;
-        latest = page
-            .tasks
-            .iter()
-            .map(|task| task.attempt)
-            .fold(latest, u32::max);
-        have_all_ended &= page.tasks.iter().all(outcome::task_ended);
-        first_state = first_state.or_else(|| page.tasks.first()?.state().word());
-        for task in page
-            .tasks
-            .iter()
-            .filter(|task| may_have_lines(task, selection, args.follow))
-        {
+        summary.add(&page.tasks);
+
+        for task in &page.tasks {
+            if !may_have_lines(task, selection, args.follow) {
+                continue;
+            }
+
             let mut request = follow::request(job.id, task.index, selection, args.follow);
-            let mut printer = Printer::new(job.id, task.index, several, selection);
-            if let Some(lines) = args.tail.filter(|_| task.attempt > 0) {
+            let mut printer = Printer::new(job.id, task.index, has_several_tasks, selection);
+            if let Some(lines) = args.tail
+                && task.attempt > 0
+            {
                 tail::print(grid, &mut request, lines, &mut printer).await?;
             }
-            match (args.follow, args.tail) {
-                (true, _) => to_follow.push((request, printer)),
-                (false, Some(_)) => printer.finish()?,
-                (false, None) => follow::tasks(grid, vec![(request, printer)]).await?,
+
+            if args.follow {
+                to_follow.push((request, printer));
+            } else if args.tail.is_some() {
+                printer.finish()?;
+            } else {
+                follow::tasks(grid, vec![(request, printer)]).await?;
             }
         }
+
         if to_follow.len() > MAX_LISTED {
-            return Err(Failure::usage(
-                "follow",
-                format!("`{selector}` has more than {MAX_LISTED} tasks"),
-            )
-            .hint("select fewer, or follow the whole job without `--tail` and `--attempt`"));
+            let message = format!("`{selector}` has more than {MAX_LISTED} tasks");
+            let hint = "select fewer, or follow the whole job without `--tail` and `--attempt`";
+            return Err(Failure::usage("follow", message).hint(hint));
         }
         if page.next_page_token.is_empty() {
             break;
         }
         list.page_token = page.next_page_token;
     }
-    if latest == 0 && have_all_ended {
-        context.note(&never_ran(selector, job, first_state));
-    } else if latest == 0 && !args.follow {
-        context.note(&format!(
-            "{selector} has written nothing yet; `millgrid explain {}` shows why it is waiting",
-            to_explain(selector, job)
-        ));
-    } else if latest < selection.attempt {
-        return Err(
-            Failure::not_found(format!("{selector} has no attempt {}", selection.attempt)).hint(
-                format!(
-                    "see its attempts with `millgrid show {} --attempts`",
-                    to_explain(selector, job)
-                ),
-            ),
-        );
-    }
+
+    report_missing_log(source, summary, args.follow, context)?;
     Ok(to_follow)
+}
+
+/// The facts about the listed tasks that explain an empty log.
+#[derive(Default)]
+struct TaskSummary {
+    /// The highest attempt number; 0 if no task has started.
+    latest_attempt: u32,
+    has_unfinished: bool,
+    first_state: Option<String>,
+}
+
+impl TaskSummary {
+    fn add(&mut self, tasks: &[v1::Task]) {
+        for task in tasks {
+            self.latest_attempt = self.latest_attempt.max(task.attempt);
+            self.has_unfinished |= !outcome::task_ended(task);
+        }
+
+        if self.first_state.is_none() {
+            self.first_state = tasks.first().and_then(|task| task.state().word());
+        }
+    }
+}
+
+/// Prints a note if no task has started, and fails if none has the attempt that was asked for.
+fn report_missing_log(
+    source: &LogSource<'_>,
+    summary: TaskSummary,
+    follow: bool,
+    context: &Context,
+) -> Result<(), Failure> {
+    let LogSource {
+        selector,
+        job,
+        selection,
+    } = source;
+    let none_started = summary.latest_attempt == 0;
+    let target = to_explain(selector, job);
+
+    if none_started && !summary.has_unfinished {
+        context.note(&never_ran(selector, job, summary.first_state));
+    } else if none_started && !follow {
+        context.note(&format!(
+            "{selector} has written nothing yet; `millgrid explain {target}` shows why it is waiting"
+        ));
+    } else if summary.latest_attempt < selection.attempt {
+        let message = format!("{selector} has no attempt {}", selection.attempt);
+        let hint = format!("see its attempts with `millgrid show {target} --attempts`");
+        return Err(Failure::not_found(message).hint(hint));
+    }
+    Ok(())
 }
 
 /// The note for a job or tasks that have ended in this state without an attempt.

@@ -12,7 +12,7 @@ use cli_base::{
     tracking::{live_list, task_reports},
     view::{
         self,
-        output::{Format, PagedList},
+        output::{Format, Formatter, PagedList},
     },
 };
 use proto::v1::{self, JobState, ListJobsRequest};
@@ -71,93 +71,133 @@ pub struct Args {
 
 /// Lists jobs, newest first.
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
-    let since = args.since.map(|since| {
-        SystemTime::now()
-            .checked_sub(since)
-            .unwrap_or(SystemTime::UNIX_EPOCH)
-    });
-    let has_name = args.name.is_some();
-    let states: &[JobState] = if has_name && args.state.is_empty() {
-        &names::ALL_STATES
-    } else {
-        &args.state
-    };
-    let request = ListJobsRequest {
-        all: args.all,
-        states: states.iter().map(|state| i32::from(*state)).collect(),
-        name_contains: args.name.unwrap_or_default(),
-        queue: args.queue.unwrap_or_default(),
-        labels: args.label.into_iter().collect(),
-        created_after: since.map(Into::into),
-        ..ListJobsRequest::default()
-    };
+    let request = args.request();
     if let Some(by) = &args.by {
         return sums::run(request, by, context).await;
     }
+
     let grid = context.grid()?;
-    let table = matches!(context.output.format(), Format::Table | Format::Wide);
-    let limit = args.limit.map(|limit| limit as usize);
-    let mut output = context.output;
-    output.cost = args.cost;
+    let is_table = matches!(context.output.format(), Format::Table | Format::Wide);
+    let default_limit = if is_table { TABLE_ROWS } else { usize::MAX };
+    let limit = args.limit.map_or(default_limit, |limit| limit as usize);
+
     if args.watch {
-        let limit = limit.unwrap_or(if table { TABLE_ROWS } else { usize::MAX });
-        let ended = watch::run(&grid, request, limit, output).await;
-        return ended.map_err(|failure| live_list::ended_by_timeout(failure, &grid));
+        let ended = watch::run(&grid, request, limit, args.formatter(context)).await;
+        ended.map_err(|failure| live_list::ended_by_timeout(failure, &grid))
+    } else if is_table {
+        print_table(&grid, request, limit, &args, context).await
+    } else {
+        print_pages(&grid, request, limit, context).await
     }
-    if table {
-        // One extra row reveals whether more jobs exist.
-        let shown = limit.unwrap_or(TABLE_ROWS);
-        let mut jobs = names::list(&grid, request, shown + usize::from(limit.is_none())).await?;
-        let more = jobs.len() > shown;
-        jobs.truncate(shown);
-        task_reports::fill(&grid, &mut jobs).await;
-        let rows: Vec<view::job::Job> = jobs.iter().map(view::job::Job::from).collect();
-        if rows.is_empty() {
-            let all = if args.all {
-                ""
-            } else if has_name {
-                "; `--all` includes other users' jobs"
-            } else {
-                "; `millgrid ls --all` includes finished jobs and other users' jobs"
-            };
-            context.note(&format!("no jobs{all}"));
-            return Ok(());
+}
+
+impl Args {
+    fn request(&self) -> ListJobsRequest {
+        let created_after = self.since.map(|since| {
+            SystemTime::now()
+                .checked_sub(since)
+                .unwrap_or(SystemTime::UNIX_EPOCH)
+        });
+        let states: &[JobState] = if self.name.is_some() && self.state.is_empty() {
+            &names::ALL_STATES
+        } else {
+            &self.state
+        };
+
+        ListJobsRequest {
+            all: self.all,
+            states: states.iter().map(|state| i32::from(*state)).collect(),
+            name_contains: self.name.clone().unwrap_or_default(),
+            queue: self.queue.clone().unwrap_or_default(),
+            labels: self.label.iter().cloned().collect(),
+            created_after: created_after.map(Into::into),
+            ..ListJobsRequest::default()
         }
-        output.rows(&rows)?;
-        if args.cost {
-            let sum: f64 = rows.iter().filter_map(|job| job.cost).sum();
-            let currency = jobs
-                .iter()
-                .find(|job| job.cost_nanos.is_some())
-                .map_or("", |job| &job.currency);
-            let sum = view::cost::money(sum, currency);
-            let priced = rows.iter().filter(|job| job.cost.is_some()).count();
-            let all = rows.len();
-            context.note(&match priced {
-                0 => "no job has run on a priced machine; see `millgrid pool set NAME --price TYPE=0.71`".to_owned(),
-                _ => format!("about {sum} for the {priced} of {all} jobs that ran on machines with a price"),
-            });
+    }
+
+    /// The context's formatter, with the column for `--cost`.
+    fn formatter(&self, context: &Context) -> Formatter {
+        let mut formatter = context.output;
+        formatter.cost = self.cost;
+        formatter
+    }
+
+    fn empty_list_note(&self) -> &'static str {
+        if self.all {
+            "no jobs"
+        } else if self.name.is_some() {
+            "no jobs; `--all` includes other users' jobs"
+        } else {
+            "no jobs; `millgrid ls --all` includes finished jobs and other users' jobs"
         }
-        if more {
-            context.note(&format!(
-                "showing the newest {shown}; `--limit N` shows more"
-            ));
-        }
+    }
+}
+
+async fn print_table(
+    grid: &client::Grid,
+    request: ListJobsRequest,
+    limit: usize,
+    args: &Args,
+    context: &Context,
+) -> Result<(), Failure> {
+    // One extra row reveals whether the default limit hides jobs.
+    let extra_rows = usize::from(args.limit.is_none());
+    let mut jobs = names::list(grid, request, limit + extra_rows).await?;
+    let has_more = jobs.len() > limit;
+    jobs.truncate(limit);
+    task_reports::fill(grid, &mut jobs).await;
+
+    let rows: Vec<view::job::Job> = jobs.iter().map(view::job::Job::from).collect();
+    if rows.is_empty() {
+        context.note(args.empty_list_note());
         return Ok(());
     }
-    let mut part = PagedList::new(context.output);
-    let mut pages = pages(
-        grid.clone(),
-        request,
-        FIRST_PAGE,
-        limit.unwrap_or(usize::MAX),
-    );
-    while let Some(jobs) = pages.recv().await {
-        let mut jobs = jobs?;
-        task_reports::fill(&grid, &mut jobs).await;
-        part.add(&jobs.iter().map(view::job::Job::from).collect::<Vec<_>>())?;
+
+    args.formatter(context).rows(&rows)?;
+    if args.cost {
+        context.note(&total_cost_note(&jobs, &rows));
     }
-    part.end()
+    if has_more {
+        context.note(&format!(
+            "showing the newest {limit}; `--limit N` shows more"
+        ));
+    }
+    Ok(())
+}
+
+fn total_cost_note(jobs: &[v1::Job], rows: &[view::job::Job]) -> String {
+    let costs: Vec<f64> = rows.iter().filter_map(|row| row.cost).collect();
+    if costs.is_empty() {
+        return "no job has run on a priced machine; see `millgrid pool set NAME --price TYPE=0.71`".to_owned();
+    }
+
+    let first_priced = jobs.iter().find(|job| job.cost_nanos.is_some());
+    let currency = first_priced.map_or("", |job| &job.currency);
+    let sum = view::cost::money(costs.iter().sum(), currency);
+
+    let priced = costs.len();
+    let all = rows.len();
+    format!("about {sum} for the {priced} of {all} jobs that ran on machines with a price")
+}
+
+/// Prints each page as it arrives, for the formats that programs read.
+async fn print_pages(
+    grid: &client::Grid,
+    request: ListJobsRequest,
+    limit: usize,
+    context: &Context,
+) -> Result<(), Failure> {
+    let mut list = PagedList::new(context.output);
+    let mut pages = pages(grid.clone(), request, FIRST_PAGE, limit);
+
+    while let Some(page) = pages.recv().await {
+        let mut jobs = page?;
+        task_reports::fill(grid, &mut jobs).await;
+
+        let rows: Vec<view::job::Job> = jobs.iter().map(view::job::Job::from).collect();
+        list.add(&rows)?;
+    }
+    list.end()
 }
 
 /// Up to `limit` jobs in pages, the first of `first_page` jobs. The next page is fetched while the last is written, and

@@ -45,76 +45,115 @@ enum SelectorMatch {
 /// Shows jobs and tasks.
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let grid = context.grid()?;
+    let requests = task_requests(&args, &grid).await?;
+
     let format = context.output.format();
-    let with_tasks = args.tasks || args.attempts;
-    let by_line = matches!(format, Format::Jsonl | Format::Csv | Format::Id);
-    let mut part = PagedList::new(context.output);
+    if matches!(format, Format::Jsonl | Format::Csv | Format::Id) {
+        return stream(&args, requests, &grid, context).await;
+    }
+
+    let is_json = format == Format::Json;
+    let most_tasks_of_job = if is_json { usize::MAX } else { TABLE_ROWS };
     let mut found = Vec::new();
+    for (selector, request) in args.selectors.iter().zip(requests) {
+        if !selector.tasks.is_empty() {
+            let selected = tasks(&grid, request, usize::MAX).await?;
+            found.push(SelectorMatch::Tasks(selected));
+            continue;
+        }
+
+        let job = job_with_reports(&grid, request.job_id).await?;
+        let listed = if args.with_tasks() {
+            tasks(&grid, request, most_tasks_of_job).await?
+        } else {
+            Vec::new()
+        };
+        found.push(SelectorMatch::Job(Box::new(job), listed));
+    }
+
+    if is_json {
+        json(&args, found, args.with_tasks(), &grid, context).await
+    } else {
+        screens(&args, &found, &grid, context).await
+    }
+}
+
+impl Args {
+    fn with_tasks(&self) -> bool {
+        self.tasks || self.attempts
+    }
+
+    /// Whether a format of lines has one for each task of this selector, instead of one for its job.
+    fn streams_tasks_of(&self, selector: &Selector) -> bool {
+        self.with_tasks() || !selector.tasks.is_empty()
+    }
+}
+
+/// The request for the tasks of each selector. All jobs are resolved before anything is printed.
+async fn task_requests(args: &Args, grid: &client::Grid) -> Result<Vec<ListTasksRequest>, Failure> {
     let mut requests = Vec::new();
     for selector in &args.selectors {
-        let id = context::job_id(&grid, selector.job).await?;
-        let request = ListTasksRequest {
-            job_id: id,
+        let job_id = context::job_id(grid, selector.job).await?;
+        requests.push(ListTasksRequest {
+            job_id,
             ranges: selector.tasks.clone(),
             attempts: args.attempts,
             rows: true,
             ..ListTasksRequest::default()
-        };
-        requests.push(request);
+        });
     }
-    let lists_only_tasks = with_tasks
-        || args
-            .selectors
-            .iter()
-            .all(|selector| !selector.tasks.is_empty());
-    let mut csv = match format == Format::Csv && lists_only_tasks {
-        true => Some(
-            ParameterTable::new(Task::CSV, &requests, context.output.on_terminal(), &grid).await?,
-        ),
-        false => None,
+    Ok(requests)
+}
+
+/// Prints a line for each job or task, page by page.
+async fn stream(
+    args: &Args,
+    requests: Vec<ListTasksRequest>,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<(), Failure> {
+    let mut list = PagedList::new(context.output);
+
+    // A CSV table of tasks alone gets a column for each of their parameters.
+    let has_only_tasks = args
+        .selectors
+        .iter()
+        .all(|selector| args.streams_tasks_of(selector));
+    let mut csv = if context.output.format() == Format::Csv && has_only_tasks {
+        let on_terminal = context.output.on_terminal();
+        Some(ParameterTable::new(Task::CSV, &requests, on_terminal, grid).await?)
+    } else {
+        None
     };
+
     for (selector, request) in args.selectors.iter().zip(requests) {
-        if by_line && (with_tasks || !selector.tasks.is_empty()) {
-            let mut failed = Ok(());
-            let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
-                failed = match &mut csv {
-                    Some(csv) => csv.add(std::io::stdout().lock(), &tasks, |task| {
-                        Task::new(task, false)
-                    }),
-                    None => part.add(&views(&tasks, args.attempts)),
-                };
-                failed.is_ok()
-            });
-            pages.await?;
-            failed?;
-        } else if selector.tasks.is_empty() {
-            let mut job = context::job(&grid, request.job_id).await?;
-            task_reports::fill(&grid, std::slice::from_mut(&mut job)).await;
-            let most = if format == Format::Json {
-                usize::MAX
-            } else {
-                TABLE_ROWS
-            };
-            let tasks = if with_tasks {
-                tasks(&grid, request, most).await?
-            } else {
-                Vec::new()
-            };
-            if by_line {
-                part.add(&[checked_view(&job, &grid).await])?;
-            }
-            found.push(SelectorMatch::Job(Box::new(job), tasks));
-        } else {
-            found.push(SelectorMatch::Tasks(
-                tasks(&grid, request, usize::MAX).await?,
-            ));
+        if !args.streams_tasks_of(selector) {
+            let job = job_with_reports(grid, request.job_id).await?;
+            list.add(&[checked_view(&job, grid).await])?;
+            continue;
         }
+
+        let mut written = Ok(());
+        let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
+            written = match &mut csv {
+                Some(csv) => csv.add(std::io::stdout().lock(), &tasks, |task| {
+                    Task::new(task, false)
+                }),
+                None => list.add(&views(&tasks, args.attempts)),
+            };
+            written.is_ok()
+        });
+        pages.await?;
+        written?;
     }
-    match format {
-        _ if by_line => Ok(()),
-        Format::Json => json(&args, found, with_tasks, &grid, context).await,
-        _ => screens(&args, &found, &grid, context).await,
-    }
+    Ok(())
+}
+
+/// A job, with what its running tasks have reported.
+async fn job_with_reports(grid: &client::Grid, job_id: u64) -> Result<v1::Job, Failure> {
+    let mut job = context::job(grid, job_id).await?;
+    task_reports::fill(grid, std::slice::from_mut(&mut job)).await;
+    Ok(job)
 }
 
 /// The first tasks of a list: whole pages, until there are `most`.

@@ -12,7 +12,7 @@ use cli_base::{
         output::PagedList,
     },
 };
-use proto::v1::{IndexRange, ListTasksRequest, WatchJobsRequest};
+use proto::v1::{IndexRange, Job, ListTasksRequest, WatchJobsRequest, WatchJobsResponse};
 
 /// Most tasks whose events are listed: all have to be in memory to be sorted.
 const MAX_TASKS: u64 = 100_000;
@@ -34,75 +34,108 @@ pub async fn run(
     grid: &client::Grid,
     context: &Context,
 ) -> Result<u8, Failure> {
-    let part = watch
-        .then(|| PagedList::endless(context.output))
-        .transpose()?;
-    let job = context::job(grid, context::job_id(grid, selector.job).await?).await?;
-    let sizes = selector
-        .tasks
-        .iter()
-        .map(|range| ((range.last - range.first) / range.step.max(1)).saturating_add(1));
-    if sizes
-        .reduce(u64::saturating_add)
-        .unwrap_or(u64::MAX)
-        .min(job.task_count)
-        > MAX_TASKS
-    {
-        return Err(Failure::usage("", format!("`{selector}` has more than {MAX_TASKS} tasks")).hint(format!(
+    let endless_list = if watch {
+        Some(PagedList::endless(context.output)?)
+    } else {
+        None
+    };
+
+    let job_id = context::job_id(grid, selector.job).await?;
+    let job = context::job(grid, job_id).await?;
+    if most_selected_tasks(&selector, &job) > MAX_TASKS {
+        let message = format!("`{selector}` has more than {MAX_TASKS} tasks");
+        let hint = format!(
             "select some, e.g. `{0}.1-1000`; `millgrid show {0} --attempts -o jsonl` streams all attempts",
             job.id
-        )));
+        );
+        return Err(Failure::usage("", message).hint(hint));
     }
+
     let mut reader = Reader {
         grid,
         job_id: job.id,
         told: BTreeMap::new(),
     };
     let mut events = vec![Event::submitted(&job)];
-    let Some(mut part) = part else {
-        events.extend(reader.news(selector.tasks).await?);
-        events.extend(Event::ended(&job));
-        context.output.rows(&events)?;
+    if let Some(list) = endless_list {
+        follow(reader, &selector, events, list).await?;
         return Ok(0);
-    };
+    }
+
+    events.extend(reader.news(selector.tasks).await?);
+    events.extend(Event::ended(&job));
+    context.output.rows(&events)?;
+    Ok(0)
+}
+
+/// An upper bound: the selector's ranges may name indexes that the job lacks.
+fn most_selected_tasks(selector: &Selector, job: &Job) -> u64 {
+    if selector.tasks.is_empty() {
+        return job.task_count;
+    }
+
+    let mut named: u64 = 0;
+    for range in &selector.tasks {
+        let steps = (range.last - range.first) / range.step.max(1);
+        named = named.saturating_add(steps).saturating_add(1);
+    }
+    named.min(job.task_count)
+}
+
+/// Prints the `unprinted` events, and then each new one, until the job ends.
+async fn follow(
+    mut reader: Reader<'_>,
+    selector: &Selector,
+    mut unprinted: Vec<Event>,
+    mut list: PagedList,
+) -> Result<(), Failure> {
+    let grid = reader.grid;
     let mut watch = grid.jobs().watch(WatchJobsRequest {
-        job_ids: vec![job.id],
+        job_ids: vec![reader.job_id],
         tasks: true,
         ..Default::default()
     });
-    let is_selected = |index: &u64| {
-        selector.tasks.is_empty() || proto::ranges::ordinal_of(&selector.tasks, *index).is_some()
-    };
+
     loop {
         let message = watch
             .next()
             .await
             .map_err(|error| live_list::ended_by_timeout(error.into(), grid))?;
+
         // A watch joins changes; the records of the attempts have each step.
-        let changed = message
-            .tasks
-            .iter()
-            .map(|task| task.index)
-            .filter(is_selected);
-        let changed: Vec<_> = changed
-            .map(|index| IndexRange {
-                first: index,
-                last: index,
-                step: 1,
-            })
-            .collect();
+        let changed = changed_tasks(&message, selector);
         if message.reset {
-            events.extend(reader.news(selector.tasks.clone()).await?);
+            unprinted.extend(reader.news(selector.tasks.clone()).await?);
         } else if !changed.is_empty() {
-            events.extend(reader.news(changed).await?);
+            unprinted.extend(reader.news(changed).await?);
         }
+
         let end = message.jobs.last().and_then(Event::ended);
-        events.extend(end.clone());
-        part.add(&std::mem::take(&mut events))?;
-        if end.is_some() {
-            return Ok(0);
+        let has_ended = end.is_some();
+        unprinted.extend(end);
+
+        list.add(&std::mem::take(&mut unprinted))?;
+        if has_ended {
+            return Ok(());
         }
     }
+}
+
+/// The selected tasks that a watch reports, each as a range of its own.
+fn changed_tasks(message: &WatchJobsResponse, selector: &Selector) -> Vec<IndexRange> {
+    let mut changed = Vec::new();
+    for task in &message.tasks {
+        let is_selected = selector.tasks.is_empty()
+            || proto::ranges::ordinal_of(&selector.tasks, task.index).is_some();
+        if is_selected {
+            changed.push(IndexRange {
+                first: task.index,
+                last: task.index,
+                step: 1,
+            });
+        }
+    }
+    changed
 }
 
 struct Reader<'g> {

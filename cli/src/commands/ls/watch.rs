@@ -27,6 +27,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// The number of jobs whose last line is remembered.
 const REMEMBERED_JOBS: usize = 1_000_000;
 
+const CURSOR_HOME: &str = "\x1b[H";
+const ERASE_LINE: &str = "\x1b[2K";
+const ERASE_BELOW: &str = "\x1b[J";
+
 /// Lists jobs and follows their changes; only a failure or a signal ends it.
 pub async fn run(
     grid: &client::Grid,
@@ -79,38 +83,50 @@ async fn draw(
         let Some(size) = terminal::size() else {
             continue;
         };
-        let board = board.borrow();
-        // The header, the last line and the cursor need a line each.
-        let max_rows = size.lines.saturating_sub(3);
-        let rows: Vec<_> = board
-            .jobs()
-            .take(max_rows)
-            .map(view::job::Job::from)
-            .collect();
-        let more = board.more || board.jobs().nth(max_rows).is_some();
-        let status = live_list::silence(heard.get()).unwrap_or_else(|| match more {
-            true => format!("watching the newest {}; Ctrl-C ends", rows.len()),
-            false => "watching; Ctrl-C ends".to_owned(),
-        });
-        let status = terminal::cut(&status, size.columns);
-        let table = output
-            .table(&rows)
-            .text(Some(size.columns), colour::on_stdout());
-        let frame: String = table
-            .lines()
-            .take(max_rows + 1)
-            .chain([&*status])
-            .flat_map(|line| ["\x1b[2K", line, "\n"])
-            .collect();
-        if frame != drawn {
-            // The screen's earlier content is scrolled away, not overwritten.
-            let scroll = "\n".repeat(if drawn.is_empty() { size.lines } else { 0 });
-            let mut out = std::io::stdout().lock();
-            write!(out, "{scroll}\x1b[H{frame}\x1b[J")?;
-            out.flush()?;
-            drawn = frame;
+
+        let frame = render(&board.borrow(), heard.get(), &size, output);
+        if frame == drawn {
+            continue;
         }
+
+        // The screen's earlier content is scrolled away, not overwritten.
+        let is_first_frame = drawn.is_empty();
+        let scroll = "\n".repeat(if is_first_frame { size.lines } else { 0 });
+
+        let mut out = std::io::stdout().lock();
+        write!(out, "{scroll}{CURSOR_HOME}{frame}{ERASE_BELOW}")?;
+        out.flush()?;
+        drawn = frame;
     }
+}
+
+/// As many jobs as fit the terminal, and a status line. Each line erases the one that it replaces.
+fn render(board: &LiveJobList, heard: Instant, size: &terminal::Size, output: Formatter) -> String {
+    // The header, the last line and the cursor need a line each.
+    let max_rows = size.lines.saturating_sub(3);
+    let rows: Vec<_> = board
+        .jobs()
+        .take(max_rows)
+        .map(view::job::Job::from)
+        .collect();
+    let has_more = board.more || board.jobs().nth(max_rows).is_some();
+
+    let status = match live_list::silence(heard) {
+        Some(warning) => warning,
+        None if has_more => format!("watching the newest {}; Ctrl-C ends", rows.len()),
+        None => "watching; Ctrl-C ends".to_owned(),
+    };
+    let status = terminal::cut(&status, size.columns);
+    let table = output
+        .table(&rows)
+        .text(Some(size.columns), colour::on_stdout());
+
+    let mut frame = String::new();
+    for line in table.lines().take(max_rows + 1) {
+        frame.extend([ERASE_LINE, line, "\n"]);
+    }
+    frame.extend([ERASE_LINE, status.as_str(), "\n"]);
+    frame
 }
 
 /// Writes the list, then a line for each change of a job that is in it, enters it or leaves it.
@@ -118,54 +134,80 @@ async fn lines(
     grid: &client::Grid,
     filter: &ListJobsRequest,
     limit: usize,
-    mut part: PagedList,
+    list: PagedList,
 ) -> Result<(), Failure> {
     let mut watch = live_list::watch(grid, filter);
-    let mut written = PrintedJobs::default();
-    let mut write = |written: &mut PrintedJobs, jobs: &[Job]| {
-        part.add(
-            &jobs
-                .iter()
-                .filter(|job| written.is_news(job, filter))
-                .map(view::job::Job::from)
-                .collect::<Vec<_>>(),
-        )
+    let mut printer = ChangePrinter {
+        filter,
+        list,
+        printed: PrintedJobs::default(),
     };
+
     loop {
         let news = watch.next().await?;
-        write(&mut written, &news.jobs)?;
-        if !news.reset {
-            continue;
+        printer.print_changed(&news.jobs)?;
+        if news.reset {
+            printer.catch_up(grid, limit).await?;
         }
-        let mut missing = written.unended();
-        let mut pages = super::pages(grid.clone(), filter.clone(), super::FIRST_PAGE, limit);
-        while let Some(jobs) = pages.recv().await.transpose()? {
-            jobs.iter().for_each(|job| _ = missing.remove(&job.id));
-            write(&mut written, &jobs)?;
-        }
-        // These jobs left the list while changes were lost.
-        for job_id in missing {
-            match grid
-                .jobs()
-                .get(GetJobRequest {
-                    job_id,
-                    last: false,
-                })
-                .await
-            {
-                Err(error) if error.code() == tonic::Code::NotFound => {
-                    _ = written.0.remove(&job_id)
-                }
-                job => write(
-                    &mut written,
-                    &[Job {
-                        spec: None,
-                        parent: None,
-                        ..job?
-                    }],
-                )?,
+    }
+}
+
+/// Prints a line for each job that has changed since its last one.
+struct ChangePrinter<'a> {
+    filter: &'a ListJobsRequest,
+    list: PagedList,
+    printed: PrintedJobs,
+}
+
+impl ChangePrinter<'_> {
+    fn print_changed(&mut self, jobs: &[Job]) -> Result<(), Failure> {
+        let mut rows = Vec::new();
+        for job in jobs {
+            if self.printed.is_news(job, self.filter) {
+                rows.push(view::job::Job::from(job));
             }
         }
+        self.list.add(&rows)
+    }
+
+    /// Reads the whole list, because the watch has just begun or has lost changes.
+    async fn catch_up(&mut self, grid: &client::Grid, limit: usize) -> Result<(), Failure> {
+        let mut missing = self.printed.unended();
+        let mut pages = super::pages(grid.clone(), self.filter.clone(), super::FIRST_PAGE, limit);
+        while let Some(jobs) = pages.recv().await.transpose()? {
+            for job in &jobs {
+                missing.remove(&job.id);
+            }
+            self.print_changed(&jobs)?;
+        }
+
+        // These jobs left the list while changes were lost.
+        for job_id in missing {
+            self.refresh(grid, job_id).await?;
+        }
+        Ok(())
+    }
+
+    /// Prints a job's current state, or forgets the job if the grid no longer has it.
+    async fn refresh(&mut self, grid: &client::Grid, job_id: u64) -> Result<(), Failure> {
+        let request = GetJobRequest {
+            job_id,
+            last: false,
+        };
+        let job = match grid.jobs().get(request).await {
+            Err(error) if error.code() == tonic::Code::NotFound => {
+                self.printed.0.remove(&job_id);
+                return Ok(());
+            }
+            answer => answer?,
+        };
+
+        let as_listed = Job {
+            spec: None,
+            parent: None,
+            ..job
+        };
+        self.print_changed(&[as_listed])
     }
 }
 

@@ -11,7 +11,8 @@ use cli_base::{
         preview,
     },
 };
-use submission::{job_file::Flow, send};
+use proto::v1::JobSpec;
+use submission::{build::PreparedJob, job_file::Flow, send};
 
 /// Shows the plans of jobs in the order in which they were written.
 pub async fn show(flow: Flow, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
@@ -22,48 +23,54 @@ pub async fn show(flow: Flow, grid: &client::Grid, context: &Context) -> Result<
         ..
     } = flow;
     let answers = send::plan(&mut jobs, &edges, grid, context).await?;
-    let waiting: BTreeSet<usize> = edges.iter().map(|edge| edge.to as usize).collect();
-    let several = jobs.len() > 1;
+    let dependents: BTreeSet<usize> = edges.iter().map(|edge| edge.to as usize).collect();
+
     let mut plans = Vec::with_capacity(jobs.len());
-    for position in &positions {
-        let built = &jobs[*position];
-        let plan = &answers[*position];
-        let spec = &built.spec;
-        if !plan.infeasible.is_empty() {
-            let name = if several {
-                format!("{}: ", spec.name)
-            } else {
-                String::new()
+    for position in positions {
+        let job = &jobs[position];
+        let answer = &answers[position];
+        if !answer.infeasible.is_empty() {
+            let message = match jobs.len() {
+                1 => answer.infeasible.clone(),
+                _ => format!("{}: {}", job.spec.name, answer.infeasible),
             };
-            return Err(Failure::infeasible(format!("{name}{}", plan.infeasible)));
+            return Err(Failure::infeasible(message));
         }
-        let waits = !spec.after.is_empty() || waiting.contains(position);
-        // The jobs have no numbers yet.
-        let mut named = spec.clone();
-        for input in named.inputs.iter_mut().filter(|input| input.jobs_back > 0) {
-            let id = jobs[position - input.jobs_back as usize]
-                .spec
-                .name
-                .rsplit('/')
-                .next()
-                .unwrap_or_default();
-            input.source = input.source.replacen('0', id, 1);
-        }
-        let first = preview::first_tasks(&named, &built.first_rows);
-        plans.push(Plan::new(plan, spec, waits, first));
+
+        let waits = !job.spec.after.is_empty() || dependents.contains(&position);
+        let spec = spec_with_named_inputs(&jobs, position);
+        let first_tasks = preview::first_tasks(&spec, &job.first_rows);
+        plans.push(Plan::new(answer, &job.spec, waits, first_tasks));
     }
-    match plans.as_slice() {
-        [plan] => context.output.one(plan, "", || plan.screen(false))?,
-        plans => match context.output.format() {
-            Format::Table | Format::Wide => {
-                output::lines(plans.iter().flat_map(|plan| plan.screen(true)))?;
-                output::line("nothing was submitted")?;
-            }
-            Format::Jsonl => plans
-                .iter()
-                .try_for_each(|plan| context.output.one(plan, "", String::new))?,
-            _ => context.output.one(&plans, "", String::new)?,
-        },
-    }
+
+    print_plans(&plans, context)?;
     Ok(0)
+}
+
+/// The spec of one job, whose inputs refer to earlier jobs by name, because those have no numbers yet.
+fn spec_with_named_inputs(jobs: &[PreparedJob], position: usize) -> JobSpec {
+    let mut spec = jobs[position].spec.clone();
+    for input in spec.inputs.iter_mut().filter(|input| input.jobs_back > 0) {
+        let producer = &jobs[position - input.jobs_back as usize];
+        let name = producer.spec.name.rsplit('/').next().unwrap_or_default();
+        input.source = input.source.replacen('0', name, 1);
+    }
+    spec
+}
+
+fn print_plans(plans: &[Plan], context: &Context) -> Result<(), Failure> {
+    if let [plan] = plans {
+        return context.output.one(plan, "", || plan.screen(false));
+    }
+
+    match context.output.format() {
+        Format::Table | Format::Wide => {
+            output::lines(plans.iter().flat_map(|plan| plan.screen(true)))?;
+            output::line("nothing was submitted")
+        }
+        Format::Jsonl => plans
+            .iter()
+            .try_for_each(|plan| context.output.one(plan, "", String::new)),
+        _ => context.output.one(&plans, "", String::new),
+    }
 }

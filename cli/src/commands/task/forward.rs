@@ -22,7 +22,7 @@ use proto::{
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpStream, tcp::WriteHalf},
     time::sleep,
 };
 
@@ -76,13 +76,21 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let grid = context.grid()?;
     let job_id = context::job_id(&grid, args.task.job).await?;
     let listeners = Listener::bind_all(&[args.ports], &grid).await?;
+
     // A session that is closed at once connects to nothing, but is refused as a connection would be.
     let mut probe = RemoteCommand::new(grid, job_id, index);
     probe.begin(listeners[0].start()).await?;
     probe.forget().await;
+
     let address = listeners[0].url();
-    let shown = serde_json::json!({ "job_id": job_id, "index": index, "port": args.ports.remote, "address": address });
+    let shown = serde_json::json!({
+        "job_id": job_id,
+        "index": index,
+        "port": args.ports.remote,
+        "address": address,
+    });
     context.output.one(&shown, &address, || address.clone())?;
+
     let grid = context.patient_grid()?;
     let task = ListTasksRequest {
         job_id,
@@ -90,36 +98,43 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         page_size: 1,
         ..ListTasksRequest::default()
     };
-    let ended = async {
-        let mut watch = grid.jobs().watch(WatchJobsRequest {
-            job_ids: vec![job_id],
-            tasks: true,
-            ..Default::default()
-        });
-        loop {
-            let message = watch.next().await?;
-            let is_news = message.reset
-                || message.jobs.iter().any(outcome::job_ended)
-                || message.tasks.iter().any(|task| Some(task.index) == index);
-            if is_news
-                && grid
-                    .jobs()
-                    .list_tasks(task.clone())
-                    .await?
-                    .tasks
-                    .iter()
-                    .all(outcome::task_ended)
-            {
-                break;
-            }
-        }
-        context.done("the task has ended");
-        Ok(0)
-    };
     tokio::select! {
-        ended = ended => ended.map_err(|failure| wait::still_going(failure, &[job_id])),
+        ended = wait_for_end(task, index, &grid, context) => match ended {
+            Ok(()) => Ok(0),
+            Err(failure) => Err(wait::still_going(failure, &[job_id])),
+        },
         () = wait::interrupt() => Err(wait::interrupted(&[job_id])),
         never = serve(&listeners, job_id, index, &grid, context) => match never {},
+    }
+}
+
+/// Waits until the task that this request lists has ended, and prints a note.
+async fn wait_for_end(
+    task: ListTasksRequest,
+    index: Option<u64>,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<(), Failure> {
+    let mut watch = grid.jobs().watch(WatchJobsRequest {
+        job_ids: vec![task.job_id],
+        tasks: true,
+        ..Default::default()
+    });
+
+    loop {
+        let message = watch.next().await?;
+        let may_have_ended = message.reset
+            || message.jobs.iter().any(outcome::job_ended)
+            || message.tasks.iter().any(|task| Some(task.index) == index);
+        if !may_have_ended {
+            continue;
+        }
+
+        let page = grid.jobs().list_tasks(task.clone()).await?;
+        if page.tasks.iter().all(outcome::task_ended) {
+            context.done("the task has ended");
+            return Ok(());
+        }
     }
 }
 
@@ -192,41 +207,51 @@ pub async fn serve(
     grid: &client::Grid,
     context: &Context,
 ) -> Infallible {
-    let accepted = listeners.iter().map(|listener| {
+    let per_listener = listeners.iter().map(|listener| {
         stream::poll_fn(move |task| {
-            listener
-                .socket
-                .poll_accept(task)
-                .map(|accepted| Some((listener, accepted)))
+            let polled = listener.socket.poll_accept(task);
+            polled.map(|accepted| Some((listener, accepted)))
         })
     });
+    let connections = stream::select_all(per_listener);
+
     let last_trouble = &RefCell::new(String::new());
-    let all = stream::select_all(accepted).for_each_concurrent(
-        MAX_CONNECTIONS,
-        |(listener, accepted)| async move {
+    let serving =
+        connections.for_each_concurrent(MAX_CONNECTIONS, |(listener, accepted)| async move {
             let trouble = match accepted {
                 Ok((socket, _)) => {
-                    let mut remote = RemoteCommand::new(grid.clone(), job_id, index);
-                    let ended = relay(socket, &mut remote, listener.start()).await;
-                    remote.forget().await;
-                    ended.unwrap_or_else(|failure| failure.to_string())
+                    let remote = RemoteCommand::new(grid.clone(), job_id, index);
+                    forward_connection(socket, remote, listener.start()).await
                 }
                 Err(error) => {
                     sleep(ACCEPT_PAUSE).await;
                     error.to_string()
                 }
             };
+
             // A browser retries, with many connections.
-            if last_trouble.replace(trouble.clone()) != trouble && !trouble.is_empty() {
+            let is_repeated = last_trouble.replace(trouble.clone()) == trouble;
+            if !is_repeated && !trouble.is_empty() {
+                let port = listener.port;
                 context.note(&format!(
-                    "a connection to port {} was closed: {trouble}",
-                    listener.port
+                    "a connection to port {port} was closed: {trouble}"
                 ));
             }
-        },
-    );
-    all.await;
+        });
+
+    serving.await;
     std::future::pending().await
+}
+
+/// Relays one connection, and then closes its session. Returns what went wrong, which is empty after a normal end.
+async fn forward_connection(
+    socket: TcpStream,
+    mut remote: RemoteCommand,
+    start: ExecStart,
+) -> String {
+    let ended = relay(socket, &mut remote, start).await;
+    remote.forget().await;
+    ended.unwrap_or_else(|failure| failure.to_string())
 }
 
 /// Copies both directions until the task closes the connection or the local side is gone. Returns the worker's remark.
@@ -238,6 +263,7 @@ async fn relay(
     remote.begin(start).await?;
     let _ = socket.set_nodelay(true);
     let (mut reader, mut writer) = socket.split();
+
     let input = remote.feed(async || {
         let mut piece = BytesMut::with_capacity(EXEC_PIECE_BYTES);
         reader
@@ -246,30 +272,37 @@ async fn relay(
             .map_err(|_| Failure::BrokenPipe)?;
         Ok(piece.freeze())
     });
-    let output = async {
-        let mut number = 0;
-        loop {
-            number += 1;
-            let answer = remote.step(Some(Step::Read(ExecRead { number }))).await?;
-            writer
-                .write_all(&answer.stdout)
-                .await
-                .map_err(|_| Failure::BrokenPipe)?;
-            if let Some(exit) = answer.exit {
-                let _ = writer.shutdown().await;
-                return Ok(exit.detail);
-            }
-        }
-    };
     let ended = tokio::select! {
-        ended = output => ended,
+        ended = copy_output(remote, &mut writer) => ended,
         Err(failure) = input => Err(failure),
         Err(failure) = remote.keep_alive() => Err(failure),
     };
-    if let Err(Failure::BrokenPipe) = ended {
-        Ok(String::new())
-    } else {
-        ended
+
+    let is_local_side_gone = matches!(ended, Err(Failure::BrokenPipe));
+    if is_local_side_gone {
+        return Ok(String::new());
+    }
+    ended
+}
+
+/// Copies from the task to the local side until the task closes the connection. Returns the worker's remark.
+async fn copy_output(
+    remote: &RemoteCommand,
+    writer: &mut WriteHalf<'_>,
+) -> Result<String, Failure> {
+    let mut number = 0;
+    loop {
+        number += 1;
+        let answer = remote.step(Some(Step::Read(ExecRead { number }))).await?;
+        writer
+            .write_all(&answer.stdout)
+            .await
+            .map_err(|_| Failure::BrokenPipe)?;
+
+        if let Some(exit) = answer.exit {
+            let _ = writer.shutdown().await;
+            return Ok(exit.detail);
+        }
     }
 }
 
