@@ -122,107 +122,145 @@ async fn accept_loop(
     terms: Terms,
     sender: mpsc::Sender<Connection>,
 ) {
-    let handshakes = Permits::new(terms.most);
-    let places = Permits::new(terms.most);
-    let strangers = Permits::new(terms.most.div_ceil(ANONYMOUS_POOL_DIVISOR));
+    let admission = Admission {
+        handshakes: Permits::new(terms.most),
+        identified: Permits::new(terms.most),
+        anonymous: Permits::new(terms.most.div_ceil(ANONYMOUS_POOL_DIVISOR)),
+        tls,
+        terms,
+        sender,
+    };
+
     loop {
-        let (mut stream, address) = tokio::select! {
+        let (stream, address) = tokio::select! {
             accepted = next_connection(&tcp, |error| warn!(%error, "can't accept a connection")) => accepted,
-            () = sender.closed() => return,
+            () = admission.sender.closed() => return,
         };
-        let Some(arriving) = begin_handshake(&handshakes, address) else {
-            continue;
+
+        if let Some(arriving) = begin_handshake(&admission.handshakes, address) {
+            tokio::spawn(admission.clone().admit(stream, address, arriving));
+        }
+    }
+}
+
+/// The limits that a port's new connections must pass, and the channel for those that do.
+#[derive(Clone)]
+struct Admission {
+    handshakes: Permits<IpAddr>,
+    /// The connections with a valid certificate.
+    identified: Permits<String>,
+    /// The connections without one.
+    anonymous: Permits<String>,
+    tls: Arc<Tls>,
+    terms: Terms,
+    sender: mpsc::Sender<Connection>,
+}
+
+impl Admission {
+    /// Takes a new connection through its handshake, and passes it on if the limits allow it.
+    async fn admit(self, mut stream: TcpStream, address: SocketAddr, arriving: Permit<IpAddr>) {
+        let address = match balancer::caller(&mut stream, address, &self.terms.balancers).await {
+            Ok(caller) => caller,
+            Err(error) => return debug!(%address, %error, "the load balancer named no caller"),
         };
-        let tls = tls.clone();
-        let terms = terms.clone();
-        let sender = sender.clone();
-        let handshakes = handshakes.clone();
-        let places = places.clone();
-        let strangers = strangers.clone();
-        tokio::spawn(async move {
-            let address = match balancer::caller(&mut stream, address, &terms.balancers).await {
-                Ok(caller) => caller,
-                Err(error) => return debug!(%address, %error, "the load balancer named no caller"),
-            };
-            // From here on the handshake counts against the caller, not against a balancer that all share.
-            drop(arriving);
-            let Some(shaking) = begin_handshake(&handshakes, address) else {
-                return;
-            };
-            match timeout(
-                HANDSHAKE_TIMEOUT,
-                handshake(stream, &tls.acceptor(terms.port)),
-            )
-            .await
-            {
-                Ok(Ok(stream)) => {
-                    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-                    let identity = tls.identify(chain).and_then(|identity| {
-                        if identity.is_revoked(&terms.revoked.borrow()) {
-                            return Err(IdentityError::Revoked);
-                        }
-                        Ok(Arc::new(Identity {
-                            address: address.ip().to_string(),
-                            ..identity
-                        }))
-                    });
-                    drop(shaking);
-                    // Unidentified callers are keyed by network. The newline prevents a clash with a certificate's
-                    // name.
-                    let name = match &identity {
-                        Ok(identity) => identity.name.clone(),
-                        Err(_) => format!("\n{}", network(address.ip())),
-                    };
-                    let place = match &identity {
-                        Ok(_) => places.take(&name),
-                        Err(_) => strangers.take(&name),
-                    };
-                    let Some(place) = place else {
-                        if identity.is_ok() {
-                            warn!(%address, name, "connection refused: too many of this certificate's are open");
-                        }
-                        return;
-                    };
-                    let carries = identity
-                        .as_ref()
-                        .is_ok_and(|identity| identity.role == Role::Coordinator);
-                    let account = (!carries).then(|| terms.accounts.of(&name));
-                    let silence = FirstBytesDeadline {
-                        left: terms.first_bytes,
-                        over: Box::pin(sleep(SILENCE_TIMEOUT)),
-                    };
-                    let is_worker = identity
-                        .as_ref()
-                        .is_ok_and(|identity| identity.role == Role::Worker);
-                    let account_of_tasks =
-                        is_worker.then(|| terms.accounts.of(&format!("{name}\ntasks")));
-                    let (end, over) = oneshot::channel();
-                    tokio::spawn(guard(
-                        identity.as_ref().ok().cloned(),
-                        terms.revoked.clone(),
-                        end,
-                    ));
-                    let peer = Peer {
-                        identity,
-                        address,
-                        account,
-                        account_of_tasks,
-                    };
-                    // The send fails only when the process is ending.
-                    let _ = sender
-                        .send(Connection {
-                            stream,
-                            peer,
-                            silence: Some(silence),
-                            over,
-                            _place: place,
-                        })
-                        .await;
-                }
-                Ok(Err(error)) => debug!(%address, %error, "handshake failed"),
-                Err(_) => debug!(%address, "handshake timed out"),
+
+        // From here on the handshake counts against the caller, not against a balancer that all share.
+        drop(arriving);
+        let Some(shaking) = begin_handshake(&self.handshakes, address) else {
+            return;
+        };
+
+        let acceptor = self.tls.acceptor(self.terms.port);
+        let stream = match timeout(HANDSHAKE_TIMEOUT, handshake(stream, &acceptor)).await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => return debug!(%address, %error, "handshake failed"),
+            Err(_) => return debug!(%address, "handshake timed out"),
+        };
+        let identity = self.identify(&stream, address);
+        drop(shaking);
+
+        let Some(connection) = self.open(stream, address, identity) else {
+            return;
+        };
+        // The send fails only when the process is ending.
+        let _ = self.sender.send(connection).await;
+    }
+
+    /// The identity in the peer's certificate, unless that is missing, invalid or revoked.
+    fn identify(
+        &self,
+        stream: &TlsStream<TcpStream>,
+        address: SocketAddr,
+    ) -> Result<Arc<Identity>, IdentityError> {
+        let (_, session) = stream.get_ref();
+        let chain = session.peer_certificates().unwrap_or_default();
+
+        let identity = self.tls.identify(chain)?;
+        if identity.is_revoked(&self.terms.revoked.borrow()) {
+            return Err(IdentityError::Revoked);
+        }
+
+        Ok(Arc::new(Identity {
+            address: address.ip().to_string(),
+            ..identity
+        }))
+    }
+
+    /// Gives a connection its permit, accounts and deadlines; `None` if its caller has too many connections.
+    fn open(
+        &self,
+        stream: TlsStream<TcpStream>,
+        address: SocketAddr,
+        identity: Result<Arc<Identity>, IdentityError>,
+    ) -> Option<Connection> {
+        // Unidentified callers are keyed by network. The newline prevents a clash with a certificate's name.
+        let name = match &identity {
+            Ok(identity) => identity.name.clone(),
+            Err(_) => format!("\n{}", network(address.ip())),
+        };
+        let permits = if identity.is_ok() {
+            &self.identified
+        } else {
+            &self.anonymous
+        };
+        let Some(place) = permits.take(&name) else {
+            if identity.is_ok() {
+                warn!(%address, name, "connection refused: too many of this certificate's are open");
             }
-        });
+            return None;
+        };
+
+        let has_role = |role: Role| {
+            identity
+                .as_ref()
+                .is_ok_and(|identity| identity.role == role)
+        };
+        let accounts = &self.terms.accounts;
+        let account = (!has_role(Role::Coordinator)).then(|| accounts.of(&name));
+        let account_of_tasks =
+            has_role(Role::Worker).then(|| accounts.of(&format!("{name}\ntasks")));
+
+        let silence = FirstBytesDeadline {
+            left: self.terms.first_bytes,
+            over: Box::pin(sleep(SILENCE_TIMEOUT)),
+        };
+        let (end, over) = oneshot::channel();
+        let valid_identity = identity.as_ref().ok().cloned();
+        tokio::spawn(guard(valid_identity, self.terms.revoked.clone(), end));
+
+        let peer = Peer {
+            identity,
+            address,
+            account,
+            account_of_tasks,
+        };
+        Some(Connection {
+            stream,
+            peer,
+            silence: Some(silence),
+            over,
+            _place: place,
+        })
     }
 }
 
