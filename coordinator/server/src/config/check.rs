@@ -1,12 +1,15 @@
 //! Reads the configuration from file, environment and flags, and validates each value before the process acts on any.
 
-use std::{collections::BTreeSet, ffi::OsString, net::SocketAddr, time::Duration};
+mod values;
 
+use std::{collections::BTreeSet, ffi::OsString, time::Duration};
+
+use self::values::{given, host_and_port, listed, name, pause, service, socket, url, word};
 use crate::{
     auth::issuing::aws,
     config::{
         Config, Election, EventBus, InvalidConfigError, LogFormat, Secret, SecretUrl,
-        keys::{Keys, LargestWorker, Task, missing},
+        keys::{Keys, LargestWorker, Task},
     },
 };
 use coordinator_auth::proxy::Subnet;
@@ -14,9 +17,6 @@ use coordinator_core::folders::Patterns;
 use millgrid_config::{Sources, log::EnvFilter};
 use proto::v1::Capacity;
 use scheduler::{NEWEST_RULES, Pool};
-
-/// The limit on configured pauses. A longer pause would be a mistake, since waiting data stays in memory.
-const MAX_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The shortest certificate lifetime that leaves time for a renewal.
 const MIN_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(10);
@@ -243,11 +243,6 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
     })
 }
 
-/// The items of a text with commas.
-fn listed(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|one| !one.is_empty())
-}
-
 fn subnets(text: &str) -> Result<Vec<Subnet>, InvalidConfigError> {
     let hint = "write each subnet of the load balancer by its first address and a length above 0, e.g. `10.0.8.0/26`";
     listed(text)
@@ -325,10 +320,6 @@ fn data_role(arn: String, folders: &Patterns) -> Result<String, InvalidConfigErr
     }
 }
 
-fn given<T>(key: &str, value: Option<T>) -> Result<T, InvalidConfigError> {
-    value.ok_or_else(|| InvalidConfigError::Unreadable(missing(key)))
-}
-
 /// Refuses the keys that need a Cargo feature which this build lacks.
 fn refuse_missing_features(keys: &Keys) -> Result<(), InvalidConfigError> {
     if cfg!(feature = "aws") {
@@ -355,61 +346,6 @@ fn refuse_missing_features(keys: &Keys) -> Result<(), InvalidConfigError> {
     }
 
     Ok(())
-}
-
-fn word(field: &'static str, text: &str, hint: &'static str) -> InvalidConfigError {
-    InvalidConfigError::Value {
-        field,
-        problem: format!("`{text}` can't be used"),
-        hint,
-    }
-}
-
-fn name(field: &'static str, text: String) -> Result<String, InvalidConfigError> {
-    let good = (1..=63).contains(&text.len())
-        && text
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'));
-    if good {
-        Ok(text)
-    } else {
-        Err(word(
-            field,
-            &text,
-            "write 1 to 63 letters, digits, `-`, `_` or `.`",
-        ))
-    }
-}
-
-fn socket(field: &'static str, text: &str) -> Result<SocketAddr, InvalidConfigError> {
-    text.parse().map_err(|_| InvalidConfigError::Value {
-        field,
-        problem: format!("`{text}` is not an IP:PORT address"),
-        hint: "write it as 127.0.0.1:7070",
-    })
-}
-
-fn url(field: &'static str, text: String, scheme: &str) -> Result<String, InvalidConfigError> {
-    let good = text.starts_with(scheme)
-        && text
-            .split_once("://")
-            .is_some_and(|(_, rest)| !rest.is_empty());
-    if good {
-        Ok(text)
-    } else {
-        Err(word(field, &text, "write it as https://HOST:PORT"))
-    }
-}
-
-fn host_and_port(field: &'static str, text: String) -> Result<String, InvalidConfigError> {
-    let good = text.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok()
-    });
-    if good {
-        Ok(text)
-    } else {
-        Err(word(field, &text, "write it as HOST:PORT"))
-    }
 }
 
 /// The names of the members that bootstrap a grid, which must include this member.
@@ -461,17 +397,6 @@ fn grid_prefix(mut text: String) -> Result<String, InvalidConfigError> {
     Ok(text)
 }
 
-fn pause(field: &'static str, text: &str) -> Result<Duration, InvalidConfigError> {
-    match humantime::parse_duration(text) {
-        Ok(pause) if pause <= MAX_PAUSE => Ok(pause),
-        _ => Err(word(
-            field,
-            text,
-            "write a time of at most one day, e.g. `60s`",
-        )),
-    }
-}
-
 fn event_bus(
     arn: Option<String>,
     endpoint: Option<String>,
@@ -510,21 +435,6 @@ fn cloudwatch_grid(name: Option<String>) -> Result<Option<String>, InvalidConfig
             ))
         }
         name => Ok(name),
-    }
-}
-
-/// The URL of a service that [`millgrid_http::Service`] will agree to ask.
-fn service(field: &'static str, url: Option<String>) -> Result<Option<String>, InvalidConfigError> {
-    let Some(url) = url.filter(|url| !url.is_empty()) else {
-        return Ok(None);
-    };
-    match millgrid_http::Service::at(&url) {
-        Ok(_) => Ok(Some(url)),
-        Err(failure) => Err(InvalidConfigError::Value {
-            field,
-            problem: failure.to_string(),
-            hint: "http:// is allowed only for loopback addresses",
-        }),
     }
 }
 
