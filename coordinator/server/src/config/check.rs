@@ -2,9 +2,11 @@
 
 mod values;
 
-use std::{collections::BTreeSet, ffi::OsString, time::Duration};
+use std::{collections::BTreeSet, ffi::OsString, path::PathBuf, time::Duration};
 
-use self::values::{given, host_and_port, listed, name, pause, service, socket, url, word};
+use self::values::{
+    given, host_and_port, listed, name, non_empty, optional, pause, service, socket, url, word,
+};
 use crate::{
     auth::issuing::aws,
     config::{
@@ -52,168 +54,81 @@ fn locate(invalid: InvalidConfigError, sources: &Sources) -> InvalidConfigError 
 
 /// Validates the raw keys, and converts them to a configuration.
 fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
-    let election = match keys.election.as_str() {
-        "default" => Election::Default,
-        "fast" => Election::Fast,
-        other => return Err(word("election", other, "write `default` or `fast`")),
-    };
+    let election = election(&keys.election)?;
     refuse_missing_features(&keys)?;
+
     let oidc = super::providers::check(&keys)?;
     let accounting = super::accounting::check(&keys)?;
     let webhook_client = super::webhooks::check(&keys)?;
+
     let name = name("name", given("name", keys.name)?)?;
     let grid_prefix = grid_prefix(keys.grid_prefix.unwrap_or_default())?;
-    let folders = Patterns {
-        has_role: keys.data_role.as_ref().is_some_and(|arn| !arn.is_empty()),
-        read: folders(
-            "data_read",
-            &keys.data_read.unwrap_or_default(),
-            &grid_prefix,
-        )?,
-        write: folders(
-            "data_write",
-            &keys.data_write.unwrap_or_default(),
-            &grid_prefix,
-        )?,
-    };
-    if let Some((one, other)) = folders.overlap() {
-        return Err(InvalidConfigError::Value {
-            field: if folders.write.iter().any(|pattern| pattern == other) {
-                "data_write"
-            } else {
-                "data_read"
-            },
-            problem: format!("`{other}` can overlap `{one}`"),
-            hint: "give each a separate prefix, as in home/{owner}/ and teams/{queue}/",
-        });
-    }
-    let has_region = keys
-        .aws_region
-        .as_ref()
-        .is_some_and(|region| !region.is_empty());
+    let role_arn = non_empty(keys.data_role);
+    let folders = patterns(
+        keys.data_read,
+        keys.data_write,
+        role_arn.is_some(),
+        &grid_prefix,
+    )?;
+    let region = non_empty(keys.aws_region);
+    let has_region = region.is_some();
+
+    // The first invalid key in this order is the one that is reported.
     Ok(Config {
         bootstrap: bootstrap(&keys.bootstrap.unwrap_or_default(), &name, &grid_prefix)?,
         name,
         data_dir: given("data_dir", keys.data_dir)?,
         address: url("address", given("address", keys.address)?, "https://")?,
         peer_address: host_and_port("peer_address", given("peer_address", keys.peer_address)?)?,
-        join: match keys.join.filter(|text| !text.is_empty()) {
-            Some(text) => text
-                .split(',')
-                .map(|one| url("join", one.trim().to_owned(), "https://"))
-                .collect::<Result<_, _>>()?,
-            None => Vec::new(),
-        },
-        replace_after: keys
-            .replace_after
-            .map(|text| pause("replace_after", &text))
-            .transpose()?,
+        join: join(keys.join)?,
+        replace_after: optional("replace_after", keys.replace_after, pause)?,
         zone: keys.zone.unwrap_or_default(),
+
         ca: given("ca", keys.ca)?,
         cert: given("cert", keys.cert)?,
         key: Secret(given("key", keys.key)?),
-        issuer_key: match (&keys.issuer_cert, keys.issuer_key) {
-            (Some(_), None) => return Err(word("issuer_cert", "", "set `issuer_key`, too")),
-            (None, Some(_)) => return Err(word("issuer_key", "", "set `issuer_cert`, too")),
-            (_, key) => Secret(key),
-        },
+        issuer_key: Secret(issuer_key(keys.issuer_key, keys.issuer_cert.is_some())?),
         issuer_cert: keys.issuer_cert,
         oidc,
         aws: aws(
-            keys.aws_region,
+            region,
             keys.aws_sts_endpoint,
             keys.aws_accounts,
             keys.aws_role,
         )?,
-        data_role: keys
-            .data_role
-            .filter(|arn| !arn.is_empty())
-            .map(|arn| data_role(arn, &folders))
-            .transpose()?,
+        data_role: role_arn.map(|arn| data_role(arn, &folders)).transpose()?,
         folders,
-        certificate_life: match humantime::parse_duration(&keys.certificate_life) {
-            Ok(life) if (MIN_CERTIFICATE_LIFETIME..=MAX_CERTIFICATE_LIFETIME).contains(&life) => {
-                life
-            }
-            _ => {
-                return Err(word(
-                    "certificate_life",
-                    &keys.certificate_life,
-                    "write a time from `10s` to `7d`",
-                ));
-            }
-        },
+        certificate_life: certificate_life(&keys.certificate_life)?,
+
         listen: socket("listen", &keys.listen)?,
         peer_listen: socket("peer_listen", &keys.peer_listen)?,
         http_listen: socket("http_listen", &keys.http_listen)?,
-        health_listen: keys
-            .health_listen
-            .map(|text| socket("health_listen", &text))
-            .transpose()?,
+        health_listen: optional("health_listen", keys.health_listen, socket)?,
         proxy_subnets: subnets(&keys.proxy_subnets.unwrap_or_default())?,
-        stop_pause: match keys.stop_pause {
-            Some(text) => pause("stop_pause", &text)?,
-            None if election == Election::Fast => Duration::from_millis(250),
-            None => Duration::from_secs(10),
-        },
+        stop_pause: stop_pause(keys.stop_pause, election)?,
         election,
+
         grid_prefix,
         archive_quota_gib: keys.archive_quota_gib,
         result_quota_gib: keys.result_quota_gib,
         result_days: keys.result_days,
-        backup_interval: match keys.backup_interval.as_str() {
-            "none" => None,
-            text => match pause("backup_interval", text)? {
-                Duration::ZERO => {
-                    return Err(word("backup_interval", text, "write a time, or `none`"));
-                }
-                interval => Some(interval),
-            },
-        },
-        s3_endpoint: match keys.s3_endpoint {
-            Some(text) if !text.is_empty() => Some(SecretUrl(url("s3_endpoint", text, "http")?)),
-            _ => None,
-        },
+        backup_interval: backup_interval(&keys.backup_interval)?,
+        s3_endpoint: s3_endpoint(keys.s3_endpoint)?,
+
         pools: pools(keys.pool)?,
-        fleet_command: keys
-            .fleet_command
-            .filter(|command| !command.trim().is_empty()),
-        fleet_batch: match keys.fleet_batch {
-            Some(size @ (0 | 101..)) => {
-                return Err(word("fleet_batch", &size.to_string(), "write 1 to 100"));
-            }
-            size => size,
-        },
-        declared_pools: keys
-            .declared_pools
-            .filter(|text| !text.is_empty())
-            .map(|text| declared_pools(&text, has_region))
+        fleet_command: keys.fleet_command.filter(|text| !text.trim().is_empty()),
+        fleet_batch: fleet_batch(keys.fleet_batch)?,
+        declared_pools: non_empty(keys.declared_pools)
+            .map(|source| declared_pools(&source, has_region))
             .transpose()?,
-        max_connections: match keys.max_connections {
-            0 => return Err(word("max_connections", "0", "write at least 1")),
-            count => count.min(tokio::sync::Semaphore::MAX_PERMITS),
-        },
-        snapshot_commands: match keys.snapshot_commands {
-            0 => return Err(word("snapshot_commands", "0", "write at least 1")),
-            count => count,
-        },
-        snapshot_bytes: match keys.snapshot_mib {
-            size @ 1..=65_536 => size << 20,
-            size => return Err(word("snapshot_mib", &size.to_string(), "write 1 to 65536")),
-        },
-        memory_bytes: match keys.memory_mib {
-            None => crate::memory::available_bytes(),
-            Some(size @ 16..=16_777_216) => size << 20,
-            Some(size) => {
-                return Err(word(
-                    "memory_mib",
-                    &size.to_string(),
-                    "write 16 to 16777216",
-                ));
-            }
-        },
+
+        max_connections: max_connections(keys.max_connections)?,
+        snapshot_commands: snapshot_commands(keys.snapshot_commands)?,
+        snapshot_bytes: snapshot_bytes(keys.snapshot_mib)?,
+        memory_bytes: memory_bytes(keys.memory_mib)?,
         log_entries_kept: keys.log_entries_kept,
         history_pause: pause("history_pause", &keys.history_pause)?,
+
         event_bus: event_bus(
             keys.event_bus,
             service("event_endpoint", keys.event_endpoint)?,
@@ -223,24 +138,167 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
         webhook_client,
         secrets_dir: keys.secrets_dir,
         cloudwatch_grid: cloudwatch_grid(keys.cloudwatch_grid)?,
+
         newest_rules: newest_rules("newest_rules", keys.newest_rules.unwrap_or(NEWEST_RULES))?,
         skip_panics_from: keys.skip_panics_from,
-        log: match EnvFilter::try_new(&keys.log) {
-            Ok(_) => keys.log,
-            Err(_) => {
-                return Err(word(
-                    "log",
-                    &keys.log,
-                    "write a level, or target=level with commas between",
-                ));
-            }
-        },
-        log_format: match keys.log_format.as_str() {
-            "text" => LogFormat::Text,
-            "json" => LogFormat::Json,
-            other => return Err(word("log_format", other, "write `text` or `json`")),
-        },
+        log: log_filter(keys.log)?,
+        log_format: log_format(&keys.log_format)?,
     })
+}
+
+fn election(text: &str) -> Result<Election, InvalidConfigError> {
+    match text {
+        "default" => Ok(Election::Default),
+        "fast" => Ok(Election::Fast),
+        other => Err(word("election", other, "write `default` or `fast`")),
+    }
+}
+
+/// The prefixes that jobs may read and write, which must not overlap.
+fn patterns(
+    read: Option<String>,
+    write: Option<String>,
+    has_role: bool,
+    grid_prefix: &str,
+) -> Result<Patterns, InvalidConfigError> {
+    let patterns = Patterns {
+        has_role,
+        read: folders("data_read", &read.unwrap_or_default(), grid_prefix)?,
+        write: folders("data_write", &write.unwrap_or_default(), grid_prefix)?,
+    };
+
+    if let Some((one, other)) = patterns.overlap() {
+        let is_written = patterns.write.iter().any(|pattern| pattern == other);
+        return Err(InvalidConfigError::Value {
+            field: if is_written {
+                "data_write"
+            } else {
+                "data_read"
+            },
+            problem: format!("`{other}` can overlap `{one}`"),
+            hint: "give each a separate prefix, as in home/{owner}/ and teams/{queue}/",
+        });
+    }
+
+    Ok(patterns)
+}
+
+fn join(text: Option<String>) -> Result<Vec<String>, InvalidConfigError> {
+    let Some(text) = non_empty(text) else {
+        return Ok(Vec::new());
+    };
+
+    text.split(',')
+        .map(|one| url("join", one.trim().to_owned(), "https://"))
+        .collect()
+}
+
+/// The issuer's key, which must be set together with its certificate.
+fn issuer_key(key: Option<PathBuf>, has_cert: bool) -> Result<Option<PathBuf>, InvalidConfigError> {
+    match key {
+        None if has_cert => Err(word("issuer_cert", "", "set `issuer_key`, too")),
+        Some(_) if !has_cert => Err(word("issuer_key", "", "set `issuer_cert`, too")),
+        key => Ok(key),
+    }
+}
+
+fn certificate_life(text: &str) -> Result<Duration, InvalidConfigError> {
+    let allowed = MIN_CERTIFICATE_LIFETIME..=MAX_CERTIFICATE_LIFETIME;
+    match humantime::parse_duration(text) {
+        Ok(life) if allowed.contains(&life) => Ok(life),
+        _ => Err(word(
+            "certificate_life",
+            text,
+            "write a time from `10s` to `7d`",
+        )),
+    }
+}
+
+fn stop_pause(text: Option<String>, election: Election) -> Result<Duration, InvalidConfigError> {
+    match text {
+        Some(text) => pause("stop_pause", &text),
+        None if election == Election::Fast => Ok(Duration::from_millis(250)),
+        None => Ok(Duration::from_secs(10)),
+    }
+}
+
+fn backup_interval(text: &str) -> Result<Option<Duration>, InvalidConfigError> {
+    if text == "none" {
+        return Ok(None);
+    }
+
+    let interval = pause("backup_interval", text)?;
+    if interval.is_zero() {
+        return Err(word("backup_interval", text, "write a time, or `none`"));
+    }
+    Ok(Some(interval))
+}
+
+fn s3_endpoint(text: Option<String>) -> Result<Option<SecretUrl>, InvalidConfigError> {
+    match non_empty(text) {
+        Some(text) => Ok(Some(SecretUrl(url("s3_endpoint", text, "http")?))),
+        None => Ok(None),
+    }
+}
+
+fn fleet_batch(size: Option<usize>) -> Result<Option<usize>, InvalidConfigError> {
+    match size {
+        Some(size @ (0 | 101..)) => Err(word("fleet_batch", &size.to_string(), "write 1 to 100")),
+        size => Ok(size),
+    }
+}
+
+fn max_connections(count: usize) -> Result<usize, InvalidConfigError> {
+    match count {
+        0 => Err(word("max_connections", "0", "write at least 1")),
+        count => Ok(count.min(tokio::sync::Semaphore::MAX_PERMITS)),
+    }
+}
+
+fn snapshot_commands(count: u64) -> Result<u64, InvalidConfigError> {
+    match count {
+        0 => Err(word("snapshot_commands", "0", "write at least 1")),
+        count => Ok(count),
+    }
+}
+
+fn snapshot_bytes(size_mib: u64) -> Result<u64, InvalidConfigError> {
+    match size_mib {
+        1..=65_536 => Ok(size_mib << 20),
+        _ => Err(word(
+            "snapshot_mib",
+            &size_mib.to_string(),
+            "write 1 to 65536",
+        )),
+    }
+}
+
+fn memory_bytes(size_mib: Option<u64>) -> Result<u64, InvalidConfigError> {
+    match size_mib {
+        None => Ok(crate::memory::available_bytes()),
+        Some(size @ 16..=16_777_216) => Ok(size << 20),
+        Some(size) => Err(word(
+            "memory_mib",
+            &size.to_string(),
+            "write 16 to 16777216",
+        )),
+    }
+}
+
+fn log_filter(text: String) -> Result<String, InvalidConfigError> {
+    if EnvFilter::try_new(&text).is_err() {
+        let hint = "write a level, or target=level with commas between";
+        return Err(word("log", &text, hint));
+    }
+    Ok(text)
+}
+
+fn log_format(text: &str) -> Result<LogFormat, InvalidConfigError> {
+    match text {
+        "text" => Ok(LogFormat::Text),
+        "json" => Ok(LogFormat::Json),
+        other => Err(word("log_format", other, "write `text` or `json`")),
+    }
 }
 
 fn subnets(text: &str) -> Result<Vec<Subnet>, InvalidConfigError> {
@@ -256,7 +314,7 @@ fn aws(
     accounts: Option<String>,
     roles: Vec<aws::AwsRole>,
 ) -> Result<Option<aws::Settings>, InvalidConfigError> {
-    let Some(region) = region.filter(|region| !region.is_empty()) else {
+    let Some(region) = region else {
         if roles.is_empty() && accounts.is_none() {
             return Ok(None);
         }

@@ -19,6 +19,20 @@ pub(super) fn given<T>(key: &str, value: Option<T>) -> Result<T, InvalidConfigEr
     value.ok_or_else(|| InvalidConfigError::Unreadable(missing(key)))
 }
 
+/// Treats an empty text like a key that isn't set.
+pub(super) fn non_empty(text: Option<String>) -> Option<String> {
+    text.filter(|text| !text.is_empty())
+}
+
+/// Checks a key's value, if the key is set.
+pub(super) fn optional<T>(
+    field: &'static str,
+    text: Option<String>,
+    check: fn(&'static str, &str) -> Result<T, InvalidConfigError>,
+) -> Result<Option<T>, InvalidConfigError> {
+    text.map(|text| check(field, &text)).transpose()
+}
+
 /// The items of a text with commas.
 pub(super) fn listed(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|one| !one.is_empty())
