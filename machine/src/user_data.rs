@@ -136,148 +136,157 @@ impl UserData {
         if text.len() > MAX_BYTES {
             return Err(UserDataError::Long(text.len()));
         }
-        let told: Self = millgrid_config::from_toml(Path::new("user data"), text)?;
-        let wrong = |key: String, value: &str, way_out| {
-            Err(UserDataError::Value {
-                key,
-                value: value.to_owned(),
-                way_out,
-            })
-        };
-        if let Some(group) = told
-            .log_group
-            .as_ref()
-            .filter(|group| !is_name(&group.replace('#', "-")))
-        {
-            return wrong(
-                "log_group".to_owned(),
-                group,
-                "give the name of a log group, such as /millgrid/lab/workers",
-            );
-        }
-        let tags = told
-            .volume
-            .iter()
-            .map(|volume| &volume.tags)
-            .chain(told.scratch.iter().map(|scratch| &scratch.tags));
-        if let Some(key) = tags
-            .flat_map(BTreeMap::keys)
-            .find(|key| [SLOT, SCRATCH, USED].contains(&key.as_str()))
-        {
-            return wrong(
-                "a volume's tag".to_owned(),
-                key,
-                "`prepare` sets this tag itself; remove it",
-            );
-        }
-        let mut mounts: Vec<(String, &Path)> = Vec::new();
-        if let Some(volume) = &told.volume {
-            if !is_name(&volume.slot) {
-                return wrong(
-                    "volume.slot".to_owned(),
-                    &volume.slot,
-                    "use letters, digits, `/`, `_`, `.` and `-`",
-                );
-            }
-            if volume.size_gib == 0 {
-                return wrong("volume.size_gib".to_owned(), "0", "give at least 1");
-            }
-            mounts.push(("volume.mount".to_owned(), &volume.mount));
-        }
-        mounts.extend(
-            told.scratch
-                .iter()
-                .map(|scratch| ("scratch.mount".to_owned(), &*scratch.mount)),
-        );
-        for (index, efs) in told.efs.iter().enumerate() {
-            // These ids become arguments of `mount`.
-            if !is_id(&efs.file_system, "fs-") {
-                return wrong(
-                    format!("efs[{index}].file_system"),
-                    &efs.file_system,
-                    "give an id such as fs-0123abcd",
-                );
-            }
-            if let Some(point) = efs
-                .access_point
-                .as_ref()
-                .filter(|point| !is_id(point, "fsap-"))
-            {
-                return wrong(
-                    format!("efs[{index}].access_point"),
-                    point,
-                    "give an id such as fsap-0123abcd",
-                );
-            }
-            mounts.push((format!("efs[{index}].mount"), &efs.mount));
-        }
-        for (index, (key, mount)) in mounts.iter().enumerate() {
-            let value = mount.display().to_string();
-            if !is_place(mount) {
-                return wrong(key.clone(), &value, "give an absolute path without `..`");
-            }
-            if mounts[..index].iter().any(|(_, other)| other == mount) {
-                return wrong(
-                    key.clone(),
-                    &value,
-                    "something else is mounted there; give another path",
-                );
-            }
-        }
-        for name in told.files.keys().chain(told.secrets.keys()) {
-            let inside = Path::new(name)
-                .components()
-                .all(|part| matches!(part, Component::Normal(_)));
-            if !inside || !is_name(name) || name.ends_with('/') {
-                return wrong(
-                    "a file's name".to_owned(),
-                    name,
-                    "give a path below /etc/millgrid",
-                );
-            }
-            if Role::ALL.iter().any(|role| role.config_file() == name) {
-                return wrong(
-                    "a file's name".to_owned(),
-                    name,
-                    "put its settings under [config]",
-                );
-            }
-        }
-        if let Some(name) = told
-            .files
-            .keys()
-            .find(|name| told.secrets.contains_key(*name))
-        {
-            return wrong(
-                "a file's name".to_owned(),
-                name,
-                "it is in [files] and in [secrets]; leave one out",
-            );
-        }
-        for (name, source) in &told.secrets {
-            if parameter(source).is_none() {
-                return wrong(
-                    format!("secrets.{name}"),
-                    source,
-                    "give a parameter such as ssm:/lab/c1/key",
-                );
-            }
-        }
-        if let Some(text) = told.files.get(GPUS_FILE)
-            && gpus_by_type(text).is_none()
-        {
-            return wrong(
-                format!("files.{GPUS_FILE}"),
-                text,
-                r#"give the GPUs of each instance type, such as {"g4dn.xlarge": 1}"#,
-            );
-        }
-        Ok(told)
+        let user_data: Self = millgrid_config::from_toml(Path::new("user data"), text)?;
+
+        user_data.check_log_group()?;
+        user_data.check_tags()?;
+        user_data.check_volume()?;
+        user_data.check_efs_ids()?;
+        user_data.check_mount_points()?;
+        user_data.check_file_names()?;
+        user_data.check_secret_sources()?;
+        user_data.check_gpus_file()?;
+
+        Ok(user_data)
     }
 
     /// The number of GPUs that a machine of this type has, if the user data says so.
     pub fn gpus_of(&self, instance_type: &str) -> Option<u32> {
         gpus_by_type(self.files.get(GPUS_FILE)?)?.remove(instance_type)
+    }
+
+    fn check_log_group(&self) -> Result<(), UserDataError> {
+        if let Some(group) = &self.log_group
+            && !is_name(&group.replace('#', "-"))
+        {
+            let way_out = "give the name of a log group, such as /millgrid/lab/workers";
+            return Err(invalid("log_group", group, way_out));
+        }
+        Ok(())
+    }
+
+    fn check_tags(&self) -> Result<(), UserDataError> {
+        let volume_tags = self.volume.iter().flat_map(|volume| volume.tags.keys());
+        let scratch_tags = self.scratch.iter().flat_map(|scratch| scratch.tags.keys());
+
+        for key in volume_tags.chain(scratch_tags) {
+            let is_reserved = [SLOT, SCRATCH, USED].contains(&key.as_str());
+            if is_reserved {
+                let way_out = "`prepare` sets this tag itself; remove it";
+                return Err(invalid("a volume's tag", key, way_out));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_volume(&self) -> Result<(), UserDataError> {
+        let Some(volume) = &self.volume else {
+            return Ok(());
+        };
+
+        if !is_name(&volume.slot) {
+            let way_out = "use letters, digits, `/`, `_`, `.` and `-`";
+            return Err(invalid("volume.slot", &volume.slot, way_out));
+        }
+        if volume.size_gib == 0 {
+            return Err(invalid("volume.size_gib", "0", "give at least 1"));
+        }
+        Ok(())
+    }
+
+    /// Checks the ids that become arguments of `mount`.
+    fn check_efs_ids(&self) -> Result<(), UserDataError> {
+        for (index, efs) in self.efs.iter().enumerate() {
+            if !is_id(&efs.file_system, "fs-") {
+                let key = format!("efs[{index}].file_system");
+                let way_out = "give an id such as fs-0123abcd";
+                return Err(invalid(&key, &efs.file_system, way_out));
+            }
+
+            if let Some(access_point) = &efs.access_point
+                && !is_id(access_point, "fsap-")
+            {
+                let key = format!("efs[{index}].access_point");
+                let way_out = "give an id such as fsap-0123abcd";
+                return Err(invalid(&key, access_point, way_out));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_mount_points(&self) -> Result<(), UserDataError> {
+        let mut taken = Vec::new();
+
+        for (key, mount) in self.mount_points() {
+            let value = mount.display().to_string();
+            if !is_place(mount) {
+                return Err(invalid(&key, &value, "give an absolute path without `..`"));
+            }
+            if taken.contains(&mount) {
+                let way_out = "something else is mounted there; give another path";
+                return Err(invalid(&key, &value, way_out));
+            }
+            taken.push(mount);
+        }
+        Ok(())
+    }
+
+    /// All mount points, each with its key.
+    fn mount_points(&self) -> Vec<(String, &Path)> {
+        let mut mounts = Vec::new();
+        if let Some(volume) = &self.volume {
+            mounts.push(("volume.mount".to_owned(), volume.mount.as_path()));
+        }
+        if let Some(scratch) = &self.scratch {
+            mounts.push(("scratch.mount".to_owned(), scratch.mount.as_path()));
+        }
+        for (index, efs) in self.efs.iter().enumerate() {
+            mounts.push((format!("efs[{index}].mount"), efs.mount.as_path()));
+        }
+        mounts
+    }
+
+    fn check_file_names(&self) -> Result<(), UserDataError> {
+        const KEY: &str = "a file's name";
+
+        for name in self.files.keys().chain(self.secrets.keys()) {
+            if !is_relative_file(name) {
+                return Err(invalid(KEY, name, "give a path below /etc/millgrid"));
+            }
+
+            let is_config_file = Role::ALL.iter().any(|role| role.config_file() == name);
+            if is_config_file {
+                return Err(invalid(KEY, name, "put its settings under [config]"));
+            }
+        }
+
+        for name in self.files.keys() {
+            if self.secrets.contains_key(name) {
+                let way_out = "it is in [files] and in [secrets]; leave one out";
+                return Err(invalid(KEY, name, way_out));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_secret_sources(&self) -> Result<(), UserDataError> {
+        for (name, source) in &self.secrets {
+            if parameter(source).is_none() {
+                let way_out = "give a parameter such as ssm:/lab/c1/key";
+                return Err(invalid(&format!("secrets.{name}"), source, way_out));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_gpus_file(&self) -> Result<(), UserDataError> {
+        if let Some(text) = self.files.get(GPUS_FILE)
+            && gpus_by_type(text).is_none()
+        {
+            let way_out = r#"give the GPUs of each instance type, such as {"g4dn.xlarge": 1}"#;
+            return Err(invalid(&format!("files.{GPUS_FILE}"), text, way_out));
+        }
+        Ok(())
     }
 }
 
@@ -299,6 +308,14 @@ pub fn parameter(source: &str) -> Option<&str> {
     source.strip_prefix(PARAMETER).filter(|name| is_name(name))
 }
 
+fn invalid(key: &str, value: &str, way_out: &'static str) -> UserDataError {
+    UserDataError::Value {
+        key: key.to_owned(),
+        value: value.to_owned(),
+        way_out,
+    }
+}
+
 fn gpus_by_type(text: &str) -> Option<BTreeMap<String, u32>> {
     serde_json::from_str(text).ok()
 }
@@ -306,6 +323,14 @@ fn gpus_by_type(text: &str) -> Option<BTreeMap<String, u32>> {
 fn is_name(text: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"/_.-".contains(&byte);
     (1..=255).contains(&text.len()) && text.bytes().all(fits)
+}
+
+/// Whether a name is that of a file which stays below the directory that it is joined to.
+fn is_relative_file(name: &str) -> bool {
+    let mut parts = Path::new(name).components();
+    let stays_inside = parts.all(|part| matches!(part, Component::Normal(_)));
+
+    stays_inside && is_name(name) && !name.ends_with('/')
 }
 
 fn is_id(text: &str, beginning: &str) -> bool {
