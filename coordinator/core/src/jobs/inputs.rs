@@ -19,7 +19,7 @@ use proto::{
         coordinator_message::Message, report_item::Item,
     },
 };
-use scheduler::Event;
+use scheduler::{Event, State};
 
 use crate::{
     calls::{CallOrigin, share},
@@ -27,7 +27,7 @@ use crate::{
     limits,
     messages::CallId,
     raft::proposals::Waiter,
-    refusal::{self, invalid},
+    refusal::{self, Code, invalid},
     workers::{sessions::Sessions, specs::Specs},
 };
 
@@ -70,6 +70,19 @@ impl Writer {
     /// Whether the call has nothing to pass on, and only waits for the task.
     fn is_empty(&self) -> bool {
         self.data.is_empty() && !self.end
+    }
+
+    /// Takes the piece out, and leaves an empty call at the offset after it.
+    fn take_piece(&mut self, attempt: AttemptKey) -> InputData {
+        let piece = InputData {
+            attempt: Some(attempt),
+            offset: self.offset,
+            data: std::mem::take(&mut self.data),
+            end: std::mem::take(&mut self.end),
+            wait_until_read: self.wait_until_read,
+        };
+        self.offset = self.offset.saturating_add(piece.data.len() as u64);
+        piece
     }
 }
 
@@ -183,86 +196,75 @@ impl Inputs {
         CallOrigin { call, caller, .. }: &CallOrigin,
         request: WriteInputRequest,
     ) -> Result<(), Refusal> {
-        let WriteInputRequest {
-            job_id,
-            offset,
-            data,
-            end,
-            writer,
-            number,
-            wait_until_read,
-        } = request;
-        if data.len() > limits::INPUT_PIECE_BYTES {
-            let message = format!(
-                "{} bytes in one piece, {} at most",
-                data.len(),
-                limits::INPUT_PIECE_BYTES
-            );
-            return Err(invalid("data", message, "send smaller pieces"));
-        }
-        let known = context.state().ranges(job_id).is_some();
-        if context.state().gone(job_id).is_some()
-            || (known && context.state().job_has_ended(job_id))
-        {
-            self.answer(context, *call, self.over(job_id, offset));
+        let job_id = request.job_id;
+        let state = context.state();
+        check_piece_size(&request.data)?;
+
+        if is_over(state, job_id) {
+            self.answer(context, *call, self.over(job_id, request.offset));
             return Ok(());
         }
-        let job = context
-            .state()
+
+        let job = state
             .job(job_id)
             .ok_or_else(|| refusal::job_not_found(job_id))?;
         if job.owner != caller.name {
-            let message = format!(
-                "job {job_id} belongs to `{}`, and only its owner can write to its task",
-                job.owner
-            );
-            return Err(refusal::refusal(
-                refusal::Code::PermissionDenied,
-                ErrorReason::NotOwner,
-                message,
-                "",
-            ));
+            return Err(not_owner(job_id, &job.owner));
         }
-        if offset == 0 && !specs.takes_input(context.state(), job_id) {
+        if request.offset == 0 && !specs.takes_input(state, job_id) {
+            let message = format!("the task of job {job_id} has an empty standard input");
             let hint = "submit it with `takes_input`, as `millgrid run` does when its own input is a pipe or a file";
-            return Err(invalid(
-                "job_id",
-                format!("the task of job {job_id} has an empty standard input"),
-                hint,
-            ));
+            return Err(invalid("job_id", message, hint));
         }
-        let mine = self.bytes_of(&caller.name);
-        if mine + data.len() > share(limits::MAX_INPUTS_BYTES, self.bytes - mine) {
+        if !self.has_room(&caller.name, request.data.len()) {
             return Err(refusal::overloaded("pieces of input"));
         }
-        if let Some(known) = self.writers.get(&job_id) {
-            let message = "a newer call writes to this task";
-            let newer = refusal::refusal(
-                refusal::Code::FailedPrecondition,
-                ErrorReason::NewerCall,
-                message,
-                "",
-            );
-            // Calls may arrive in another order than they were made.
-            if known.writer == writer && known.number > number {
-                return Err(newer);
-            }
-            let known = known.call;
-            self.remove(known);
-            context.finish(known, Err(newer));
-        }
+
         let writer = Writer {
             call: *call,
-            writer,
-            number,
+            writer: request.writer,
+            number: request.number,
             owner: job.owner,
-            offset,
-            data,
-            end,
-            wait_until_read,
+            offset: request.offset,
+            data: request.data,
+            end: request.end,
+            wait_until_read: request.wait_until_read,
         };
+        self.end_older_call(context, job_id, &writer)?;
+
         self.add(job_id, writer, context.now_ms());
         self.pass(context, sessions, job_id);
+        Ok(())
+    }
+
+    /// Whether an owner's share of the buffer has room for this many more bytes.
+    fn has_room(&self, owner: &str, bytes: usize) -> bool {
+        let own_bytes = self.bytes_of(owner);
+        let others_bytes = self.bytes - own_bytes;
+
+        own_bytes + bytes <= share(limits::MAX_INPUTS_BYTES, others_bytes)
+    }
+
+    /// Ends the call that writes to a job now. If `arriving` is the older of the two, it is refused instead.
+    fn end_older_call(
+        &mut self,
+        context: &mut Context,
+        job: u64,
+        arriving: &Writer,
+    ) -> Result<(), Refusal> {
+        let Some(current) = self.writers.get(&job) else {
+            return Ok(());
+        };
+
+        // Calls may arrive in another order than they were made.
+        let is_overtaken = current.writer == arriving.writer && current.number > arriving.number;
+        if is_overtaken {
+            return Err(newer_call());
+        }
+
+        let call = current.call;
+        self.remove(call);
+        context.finish(call, Err(newer_call()));
         Ok(())
     }
 
@@ -301,15 +303,22 @@ impl Inputs {
 
     /// Forwards a job's piece of input if both a writer and a worker's request are present.
     fn pass(&mut self, context: &mut Context, sessions: &Sessions, job: u64) {
-        let (Some(writer), Some(wanted)) = (self.writers.get_mut(&job), self.wanted.get(&job))
-        else {
+        let Some(writer) = self.writers.get_mut(&job) else {
+            return;
+        };
+        let Some(wanted) = self.wanted.get(&job) else {
             return;
         };
         let call = writer.call;
-        if writer.offset != wanted.offset || (writer.is_empty() && writer.wait_until_read) {
+        let wait_until_read = writer.wait_until_read;
+
+        let is_at_other_offset = writer.offset != wanted.offset;
+        let was_read = writer.is_empty() && wait_until_read;
+        if is_at_other_offset || was_read {
             let offset = wanted.offset;
             return self.answer(context, call, go_on_at(offset));
         }
+
         // An empty piece only asks how far the task is. It waits until the task wants more than there is.
         if writer.is_empty() {
             return;
@@ -317,28 +326,16 @@ impl Inputs {
         let Some(worker) = sessions.stream_of(wanted.session) else {
             return;
         };
-        let offset = writer.offset;
-        let wait_until_read = writer.wait_until_read;
-        let attempt = Some(wanted.attempt);
-        let data = std::mem::take(&mut writer.data);
-        let end = std::mem::take(&mut writer.end);
-        let behind = offset.saturating_add(data.len() as u64);
-        writer.offset = behind;
-        self.bytes -= data.len();
+
+        let piece = writer.take_piece(wanted.attempt);
+        let next_offset = writer.offset;
+        self.bytes -= piece.data.len();
         self.wanted.remove(&job);
-        context.send_worker(
-            worker,
-            Message::Input(InputData {
-                attempt,
-                offset,
-                data,
-                end,
-                wait_until_read,
-            }),
-        );
+        context.send_worker(worker, Message::Input(piece));
+
         // Otherwise the call stays as an empty one, which the worker's next request answers.
         if !wait_until_read {
-            self.answer(context, call, go_on_at(behind));
+            self.answer(context, call, go_on_at(next_offset));
         }
     }
 
@@ -396,4 +393,36 @@ fn go_on_at(offset: u64) -> WriteInputResponse {
         offset,
         ..WriteInputResponse::default()
     }
+}
+
+fn check_piece_size(data: &[u8]) -> Result<(), Refusal> {
+    let bytes = data.len();
+    let most = limits::INPUT_PIECE_BYTES;
+    if bytes > most {
+        let message = format!("{bytes} bytes in one piece, {most} at most");
+        return Err(invalid("data", message, "send smaller pieces"));
+    }
+    Ok(())
+}
+
+/// Whether a job has ended or moved to the history. A job that never existed is not over.
+fn is_over(state: &State, job: u64) -> bool {
+    let is_known = state.ranges(job).is_some();
+    state.gone(job).is_some() || (is_known && state.job_has_ended(job))
+}
+
+fn not_owner(job: u64, owner: &str) -> Refusal {
+    let message =
+        format!("job {job} belongs to `{owner}`, and only its owner can write to its task");
+    refusal::refusal(Code::PermissionDenied, ErrorReason::NotOwner, message, "")
+}
+
+fn newer_call() -> Refusal {
+    let message = "a newer call writes to this task";
+    refusal::refusal(
+        Code::FailedPrecondition,
+        ErrorReason::NewerCall,
+        message,
+        "",
+    )
 }

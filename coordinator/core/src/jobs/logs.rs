@@ -182,6 +182,52 @@ impl Read {
             LogReadStep::Wait
         }
     }
+
+    fn attempt_key(&self) -> AttemptKey {
+        AttemptKey {
+            job_id: self.job,
+            ordinal: self.ordinal,
+            attempt: self.attempt,
+        }
+    }
+
+    /// The streams that haven't ended, where `Unspecified` stands for both; `None` if all have.
+    fn open_streams(&self) -> Option<LogStream> {
+        let mut open = self.streams.iter().filter(|one| !one.ended);
+        let first = open.next()?;
+
+        match open.next() {
+            Some(_) => Some(LogStream::Unspecified),
+            None => Some(first.stream),
+        }
+    }
+
+    /// Goes on with another attempt, from the first byte of each stream.
+    fn begin_attempt(&mut self, attempt: u32) {
+        self.attempt = attempt;
+        for stream in &mut self.streams {
+            stream.offset = 0;
+            stream.since_ms = 0;
+            stream.ended = false;
+        }
+    }
+}
+
+impl StreamRead {
+    /// Whether this request to this session is the one whose answer is due.
+    fn awaits(&self, session: u64, request: u64) -> bool {
+        self.asked
+            .is_some_and(|asked| asked.session == session && asked.request == request)
+    }
+
+    /// Moves past the data that a worker has sent.
+    fn advance(&mut self, data: &LogData, follow: bool) {
+        let next_offset = data.offset.saturating_add(data.data.len() as u64);
+        self.offset = i64::try_from(next_offset).unwrap_or(i64::MAX);
+
+        // Without `follow`, an empty answer ends the stream.
+        self.ended = data.end || (!follow && data.data.is_empty());
+    }
 }
 
 impl Logs {
@@ -192,53 +238,38 @@ impl Logs {
         call: CallId,
         request: &ReadLogsRequest,
     ) -> Result<(), Refusal> {
-        let state = history.state_for(context, call, request.job_id);
+        let job = request.job_id;
+        let index = request.index;
+        let state = history.state_for(context, call, job);
+
         let ranges = state
-            .ranges(request.job_id)
-            .ok_or_else(|| refusal::job_not_found(request.job_id))?;
-        let ordinal = proto::ranges::ordinal_of(ranges, request.index)
-            .ok_or_else(|| refusal::task_not_found(request.job_id, request.index))?;
-        let latest = state
-            .task(request.job_id, ordinal, false)
-            .map_or(0, |task| task.attempt);
-        if request.attempt > latest {
-            let message = format!(
-                "task {}.{} has no attempt {}",
-                request.job_id, request.index, request.attempt
-            );
+            .ranges(job)
+            .ok_or_else(|| refusal::job_not_found(job))?;
+        let ordinal = proto::ranges::ordinal_of(ranges, index)
+            .ok_or_else(|| refusal::task_not_found(job, index))?;
+
+        let task = state.task(job, ordinal, false);
+        let latest_attempt = task.map_or(0, |task| task.attempt);
+        if request.attempt > latest_attempt {
+            let message = format!("task {job}.{index} has no attempt {}", request.attempt);
             let hint = "see its attempts with `millgrid show --tasks --attempts`";
             return Err(refusal::not_found("attempt", message, hint));
         }
-        let wanted = |stream: LogStream| {
-            request.stream() == LogStream::Unspecified || request.stream() == stream
-        };
-        let streams = [
-            (LogStream::Stdout, request.stdout_offset),
-            (LogStream::Stderr, request.stderr_offset),
-        ]
-        .into_iter()
-        .filter(|(stream, _)| wanted(*stream))
-        .map(|(stream, offset)| StreamRead {
-            stream,
-            offset,
-            since_ms: request.since_ms,
-            asked: None,
-            ended: false,
-        })
-        .collect();
+
         let only = (request.attempt > 0).then_some(request.attempt);
         let read = Read {
-            job: request.job_id,
+            job,
             ordinal,
             only,
-            attempt: only.unwrap_or(latest),
+            attempt: only.unwrap_or(latest_attempt),
             follow: request.follow,
             copies: request.copies,
             times: request.times,
-            streams,
+            streams: requested_streams(request),
             untaken: UnreadMessages::default(),
         };
-        self.by_job.entry(request.job_id).or_default().insert(call);
+
+        self.by_job.entry(job).or_default().insert(call);
         self.reads.insert(call, read);
         self.stirred.insert(call);
         Ok(())
@@ -277,22 +308,17 @@ impl Logs {
         history: &mut History,
         call: CallId,
     ) {
-        loop {
+        while let Some(read) = self.reads.get_mut(&call) {
             // The job may have ended and left since the read began.
-            let Some(read) = self.reads.get(&call) else {
-                return;
-            };
             if context.state().was_removed(read.job) {
                 return context.finish(call, Err(refusal::job_not_found(read.job)));
             }
             if !history.has_or_fetches(context, call, [read.job], Detail::Tasks) {
                 return;
             }
-            match read.next_step(
-                context,
-                sessions,
-                history.state_for(context, call, read.job),
-            ) {
+
+            let state = history.state_for(context, call, read.job);
+            match read.next_step(context, sessions, state) {
                 LogReadStep::Wait => return,
                 LogReadStep::Ask {
                     worker,
@@ -301,14 +327,7 @@ impl Logs {
                 } => return self.ask(context, call, (worker, session), ended),
                 LogReadStep::Stored(location) => self.refer_to_store(context, call, location),
                 LogReadStep::Lost => self.end_streams(context, call),
-                LogReadStep::NextAttempt(attempt) => {
-                    if let Some(read) = self.reads.get_mut(&call) {
-                        read.attempt = attempt;
-                        for stream in &mut read.streams {
-                            (stream.offset, stream.since_ms, stream.ended) = (0, 0, false);
-                        }
-                    }
-                }
+                LogReadStep::NextAttempt(attempt) => read.begin_attempt(attempt),
                 LogReadStep::Done => return context.finish(call, Ok(())),
             }
         }
@@ -358,58 +377,39 @@ impl Logs {
         session: u64,
         mut data: LogData,
     ) {
-        let Some((call, stream)) = self.requests.get(&data.request).copied() else {
+        let Some(&(call, stream)) = self.requests.get(&data.request) else {
             return;
         };
         let Some(read) = self.reads.get_mut(&call) else {
             return;
         };
-        let Some(position) = read.streams.iter().position(|one| one.stream == stream) else {
+        let Some(stream_read) = read.streams.iter_mut().find(|one| one.stream == stream) else {
             return;
         };
-        let one = &mut read.streams[position];
-        if one
-            .asked
-            .take_if(|asked| asked.session == session && asked.request == data.request)
-            .is_none()
-        {
+        if !stream_read.awaits(session, data.request) {
             return;
         }
+
+        stream_read.asked = None;
         self.requests.remove(&data.request);
-        if data.data.len() > limits::MAX_LOG_PIECE_BYTES as usize {
-            data.data.truncate(limits::MAX_LOG_PIECE_BYTES as usize);
-            data.end = false;
-        }
         self.stirred.insert(call);
+
         if data.gone {
-            let job = read.job;
-            let ordinal = read.ordinal;
-            let attempt = read.attempt;
-            let state = history.state_for(context, call, job);
-            match state
-                .logs(job, ordinal, attempt)
-                .filter(|location| location.ended)
-            {
-                Some(location) => self.refer_to_store(context, call, location),
-                // The job has left the state. The read's next step fetches it from the history, or fails.
-                None if context.state().gone(job).is_some() || context.state().was_removed(job) => {
-                }
-                // The attempt's end is not applied yet. Its event wakes this read again.
-                None => {
-                    self.stirred.remove(&call);
-                }
-            }
+            let key = read.attempt_key();
+            return self.spool_is_gone(context, history, call, key);
+        }
+
+        truncate_to_one_piece(&mut data);
+        stream_read.advance(&data, read.follow);
+        let has_news = !data.data.is_empty() || data.end;
+        if !has_news {
             return;
         }
-        one.offset =
-            i64::try_from(data.offset.saturating_add(data.data.len() as u64)).unwrap_or(i64::MAX);
-        // Without `follow`, an empty answer ends the stream.
-        one.ended = data.end || (!read.follow && data.data.is_empty());
-        if data.data.is_empty() && !data.end {
-            return;
-        }
-        one.since_ms = 0;
+
+        stream_read.since_ms = 0;
         read.untaken.sent(data.data.len(), context.now_ms());
+
+        let times = data.times.into_iter().take(proto::limits::LOG_TIMES);
         let response = ReadLogsResponse {
             stream: stream as i32,
             attempt: read.attempt,
@@ -417,13 +417,33 @@ impl Logs {
             data: data.data,
             lost_bytes: 0,
             end: data.end,
-            times: data
-                .times
-                .into_iter()
-                .take(proto::limits::LOG_TIMES)
-                .collect(),
+            times: times.collect(),
         };
         context.respond(call, Response::ReadLogs(response));
+    }
+
+    /// Continues a read whose worker no longer has the attempt's log.
+    fn spool_is_gone(
+        &mut self,
+        context: &mut Context,
+        history: &History,
+        call: CallId,
+        key: AttemptKey,
+    ) {
+        let job = key.job_id;
+        let state = history.state_for(context, call, job);
+        if let Some(location) = state.logs(job, key.ordinal, key.attempt)
+            && location.ended
+        {
+            return self.refer_to_store(context, call, location);
+        }
+
+        // If the job has left the state, the read's next step fetches it from the history, or fails.
+        let has_left = context.state().gone(job).is_some() || context.state().was_removed(job);
+        if !has_left {
+            // The attempt's end is not applied yet. Its event wakes this read again.
+            self.stirred.remove(&call);
+        }
     }
 
     /// The front reads the rest of this attempt from S3.
@@ -431,61 +451,39 @@ impl Logs {
         let Some(read) = self.reads.get_mut(&call) else {
             return;
         };
-        let open: Vec<&mut StreamRead> = read
-            .streams
-            .iter_mut()
-            .filter(|stream| !stream.ended)
-            .collect();
-        let stream = match &open[..] {
-            [] => return,
-            [one] => one.stream,
-            _ => LogStream::Unspecified,
+        let Some(stream) = read.open_streams() else {
+            return;
         };
-        let since_ms = open
-            .iter()
-            .map(|stream| stream.since_ms)
-            .max()
-            .unwrap_or_default();
-        let mut stdout_offset = 0;
-        let mut stderr_offset = 0;
-        for stream in open {
-            match stream.stream {
-                LogStream::Stderr => stderr_offset = stream.offset,
-                LogStream::Stdout | LogStream::Unspecified => stdout_offset = stream.offset,
-            }
-            stream.ended = true;
-            if let Some(asked) = stream.asked.take() {
-                self.requests.remove(&asked.request);
-            }
-        }
-        let attempt = Some(AttemptKey {
-            job_id: read.job,
-            ordinal: read.ordinal,
-            attempt: read.attempt,
-        });
-        let LogLocation {
-            session,
-            bundle,
-            stdout_bytes,
-            stderr_bytes,
-            log_proof,
-            lost,
-            ..
-        } = location;
-        let stored = StoredLog {
-            attempt,
-            session,
-            bundle,
-            stdout_bytes,
-            stderr_bytes,
-            log_proof,
-            copies: lost && read.copies,
-            stdout_offset,
-            stderr_offset,
-            since_ms,
+
+        let mut stored = StoredLog {
+            attempt: Some(read.attempt_key()),
+            session: location.session,
+            bundle: location.bundle,
+            stdout_bytes: location.stdout_bytes,
+            stderr_bytes: location.stderr_bytes,
+            log_proof: location.log_proof,
+            copies: location.lost && read.copies,
+            stdout_offset: 0,
+            stderr_offset: 0,
+            since_ms: 0,
             times: read.times,
             stream: stream as i32,
         };
+
+        // The front goes on where each open stream has got to.
+        for open in read.streams.iter_mut().filter(|one| !one.ended) {
+            match open.stream {
+                LogStream::Stderr => stored.stderr_offset = open.offset,
+                LogStream::Stdout | LogStream::Unspecified => stored.stdout_offset = open.offset,
+            }
+            stored.since_ms = stored.since_ms.max(open.since_ms);
+
+            open.ended = true;
+            if let Some(asked) = open.asked.take() {
+                self.requests.remove(&asked.request);
+            }
+        }
+
         read.untaken.sent(0, context.now_ms());
         context.respond(call, Response::StoredLog(stored));
     }
@@ -505,5 +503,37 @@ impl Logs {
             };
             context.respond(call, Response::ReadLogs(end));
         }
+    }
+}
+
+/// The streams that a request asks for, each at its starting point.
+fn requested_streams(request: &ReadLogsRequest) -> Vec<StreamRead> {
+    let wants_both = request.stream() == LogStream::Unspecified;
+    let offsets = [
+        (LogStream::Stdout, request.stdout_offset),
+        (LogStream::Stderr, request.stderr_offset),
+    ];
+
+    let mut streams = Vec::new();
+    for (stream, offset) in offsets {
+        if wants_both || request.stream() == stream {
+            streams.push(StreamRead {
+                stream,
+                offset,
+                since_ms: request.since_ms,
+                asked: None,
+                ended: false,
+            });
+        }
+    }
+    streams
+}
+
+/// Cuts off what a worker has sent beyond the size that it was asked for.
+fn truncate_to_one_piece(data: &mut LogData) {
+    let max_bytes = limits::MAX_LOG_PIECE_BYTES as usize;
+    if data.data.len() > max_bytes {
+        data.data.truncate(max_bytes);
+        data.end = false;
     }
 }

@@ -26,7 +26,7 @@ use crate::{
     limits,
     messages::CallId,
     raft::{consistency::ConsistencyChecker, proposals::Waiter},
-    refusal::{self, invalid},
+    refusal::{self, Code, invalid},
 };
 
 /// The connections of all streams.
@@ -71,77 +71,75 @@ impl Streams {
         consistency: &ConsistencyChecker,
         rate_limiter: &mut SubmitRateLimiter,
         call: CallId,
-        message: StreamJobsRequest,
+        mut message: StreamJobsRequest,
     ) {
         let Some(connection) = self.0.get_mut(&call) else {
             return;
         };
-        if connection.id.is_empty() {
-            // The rules would refuse the id too, but only after it has reached the log and the audit trail.
-            let bytes = message.stream_id.len();
-            let most = proto::limits::REQUEST_ID_BYTES;
-            if bytes > most {
-                let text = format!("the stream's id has {bytes} bytes, {most} at most");
-                return context.finish(
-                    call,
-                    Err(invalid(
-                        "stream_id",
-                        text,
-                        "use a short one, such as a UUID",
-                    )),
-                );
-            }
-            connection.id = message.stream_id;
-            connection.next = message.first_sequence;
+        if let Err(refused) = connection.advance(&mut message) {
+            return context.finish(call, Err(refused));
         }
-        if message.first_sequence != connection.next {
-            let text = format!(
-                "{} is not the next number, {}",
-                message.first_sequence, connection.next
-            );
-            return context.finish(
-                call,
-                Err(invalid(
-                    "first_sequence",
-                    text,
-                    "number the jobs one by one",
-                )),
-            );
+
+        let has_new_work = !message.specs.is_empty();
+        if has_new_work && let Err(refused) = consistency.check_new_work(context) {
+            return context.finish(call, Err(refused));
         }
-        if message.specs.len() > limits::JOBS_IN_A_MESSAGE {
-            let text = format!(
-                "{} jobs in one message, at most {}",
-                message.specs.len(),
-                limits::JOBS_IN_A_MESSAGE
-            );
-            return context.finish(
-                call,
-                Err(invalid("specs", text, "split them into several messages")),
-            );
+
+        connection.propose_jobs(context, rate_limiter, message);
+    }
+}
+
+impl Connection {
+    /// Checks that a message continues the stream, and counts its jobs.
+    fn advance(&mut self, message: &mut StreamJobsRequest) -> Result<(), Refusal> {
+        let first = message.first_sequence;
+
+        let is_first_message = self.id.is_empty();
+        if is_first_message {
+            check_stream_id(&message.stream_id)?;
+            self.id = std::mem::take(&mut message.stream_id);
+            self.next = first;
         }
-        let Some(next) = connection.next.checked_add(message.specs.len() as u64) else {
-            return context.finish(
-                call,
-                Err(invalid(
-                    "first_sequence",
-                    "the number is too high",
-                    "number from 1",
-                )),
-            );
+        if first != self.next {
+            let text = format!("{first} is not the next number, {}", self.next);
+            return Err(invalid(
+                "first_sequence",
+                text,
+                "number the jobs one by one",
+            ));
+        }
+
+        let count = message.specs.len();
+        let most = limits::JOBS_IN_A_MESSAGE;
+        if count > most {
+            let text = format!("{count} jobs in one message, at most {most}");
+            return Err(invalid("specs", text, "split them into several messages"));
+        }
+
+        let Some(next) = self.next.checked_add(count as u64) else {
+            let text = "the number is too high";
+            return Err(invalid("first_sequence", text, "number from 1"));
         };
-        connection.next = next;
-        let origin = &connection.origin;
+        self.next = next;
+        Ok(())
+    }
+
+    /// Proposes the jobs of a message, in as many commands as their size needs.
+    fn propose_jobs(
+        &self,
+        context: &mut Context,
+        rate_limiter: &mut SubmitRateLimiter,
+        message: StreamJobsRequest,
+    ) {
+        let origin = &self.origin;
+        let owner = &origin.caller.name;
+
         let request = Request {
-            owner: origin.caller.name.clone(),
-            id: connection.id.clone(),
+            owner: owner.clone(),
+            id: self.id.clone(),
             payload_hash: Bytes::new(),
             from: origin.caller.address.clone(),
         };
-        if !message.specs.is_empty()
-            && let Err(refused) = consistency.check_new_work(context)
-        {
-            return context.finish(call, Err(refused));
-        }
         let mut command = StreamJobs {
             request: Some(request),
             first_sequence: message.first_sequence,
@@ -149,42 +147,84 @@ impl Streams {
             answered_sequence: message.answered_sequence,
             close: message.last,
         };
-        let mut bytes = 0;
+        let mut command_bytes = 0;
         let mut effort = Effort::of_a_request();
-        // A message counts once in each of its queues, as a call of `SubmitJobs` does.
-        let mut counted = BTreeMap::new();
+        let mut charges = RateCharges::default();
+
         for spec in message.specs {
             let mut item = item(context, spec, origin, &mut effort);
-            if let Some(stream_jobs::item::Item::Job(job)) = &item.item {
-                let take = || rate_limiter.take(context, &origin.caller.name, [&*job.queue].into());
-                if let Err(why) = counted.entry(job.queue.clone()).or_insert_with(take) {
-                    item = refused(why.clone());
-                }
+            if let Some(stream_jobs::item::Item::Job(job)) = &item.item
+                && let Err(why) = charges.charge_once(context, rate_limiter, owner, &job.queue)
+            {
+                item = refused(why);
             }
-            let mut size = item.encoded_len();
-            if size > limits::MAX_STREAM_JOB_BYTES {
-                item = refused(too_large(size));
-                size = item.encoded_len();
+
+            let mut item_bytes = item.encoded_len();
+            if item_bytes > limits::MAX_STREAM_JOB_BYTES {
+                item = refused(too_large(item_bytes));
+                item_bytes = item.encoded_len();
             }
-            if bytes + size > limits::MAX_STREAM_COMMAND_BYTES && !command.items.is_empty() {
-                let items = std::mem::take(&mut command.items);
-                let first_sequence = command.first_sequence;
-                command.first_sequence += items.len() as u64;
-                bytes = 0;
-                let part = StreamJobs {
-                    items,
-                    first_sequence,
-                    close: false,
-                    ..command.clone()
-                };
-                if !propose(context, call, part) {
+
+            let fits = command_bytes + item_bytes <= limits::MAX_STREAM_COMMAND_BYTES;
+            if !fits && !command.items.is_empty() {
+                if !propose(context, origin.call, split_off_items(&mut command)) {
                     return;
                 }
+                command_bytes = 0;
             }
-            bytes += size;
+
+            command_bytes += item_bytes;
             command.items.push(item);
         }
-        propose(context, call, command);
+
+        propose(context, origin.call, command);
+    }
+}
+
+/// The rate limiter's answers to one message, by queue.
+#[derive(Default)]
+struct RateCharges(BTreeMap<String, Result<(), Refusal>>);
+
+impl RateCharges {
+    /// A message counts once in each of its queues, as a call of `SubmitJobs` does.
+    fn charge_once(
+        &mut self,
+        context: &Context,
+        rate_limiter: &mut SubmitRateLimiter,
+        owner: &str,
+        queue: &str,
+    ) -> Result<(), Refusal> {
+        let charge = || rate_limiter.take(context, owner, [queue].into());
+        self.0
+            .entry(queue.to_owned())
+            .or_insert_with(charge)
+            .clone()
+    }
+}
+
+/// The rules would refuse a long id too, but only after it has reached the log and the audit trail.
+fn check_stream_id(id: &str) -> Result<(), Refusal> {
+    let bytes = id.len();
+    let most = proto::limits::REQUEST_ID_BYTES;
+    if bytes > most {
+        let text = format!("the stream's id has {bytes} bytes, {most} at most");
+        let hint = "use a short one, such as a UUID";
+        return Err(invalid("stream_id", text, hint));
+    }
+    Ok(())
+}
+
+/// Moves a command's items into an earlier command, which leaves the stream open. `command` continues after them.
+fn split_off_items(command: &mut StreamJobs) -> StreamJobs {
+    let items = std::mem::take(&mut command.items);
+    let first_sequence = command.first_sequence;
+    command.first_sequence += items.len() as u64;
+
+    StreamJobs {
+        items,
+        first_sequence,
+        close: false,
+        ..command.clone()
     }
 }
 
@@ -241,46 +281,51 @@ pub(crate) fn decided(
     closing: bool,
     outcome: Result<Outcome, Rejection>,
 ) {
-    let (last, whole, decided) = match outcome {
-        Ok(Outcome::Streamed {
-            last,
-            whole,
-            decided,
-        }) => (last, whole, decided),
-        Ok(_) => return context.finish(call, Err(refusal::leader_changed())),
+    let outcome = match outcome {
+        Ok(outcome) => outcome,
         Err(rejection) => return context.finish(call, Err(rejection.into())),
     };
-    // Closing is idempotent: a stream that is gone was closed by an earlier copy of this message.
-    if closing && decided.is_empty() {
-        return context.finish(call, Ok(()));
+    let Outcome::Streamed {
+        last,
+        whole,
+        decided,
+    } = outcome
+    else {
+        return context.finish(call, Err(refusal::leader_changed()));
+    };
+
+    if decided.is_empty() {
+        // Closing is idempotent: a stream that is gone was closed by an earlier copy of this message.
+        if closing {
+            return context.finish(call, Ok(()));
+        }
+        if !whole {
+            return context.finish(call, Err(stream_forgotten(last)));
+        }
     }
-    let none = decided.is_empty();
-    if !none || whole {
-        let response = call_response::Response::StreamJobs(response(last, decided));
-        context.respond(call, response);
-    }
+
+    let response = call_response::Response::StreamJobs(response(last, decided));
+    context.respond(call, response);
     if !whole {
-        let refused = if none {
-            let message = format!("the grid knows this stream up to number {last} only");
-            let hint = "check which jobs were accepted, and send the others in a new stream";
-            refusal::refusal(
-                refusal::Code::FailedPrecondition,
-                ErrorReason::StreamForgotten,
-                message,
-                hint,
-            )
-        } else {
-            let hint = "acknowledge the received answers with `answered_sequence`, and continue from there";
-            let message = "too many jobs of this stream are unanswered";
-            refusal::refusal(
-                refusal::Code::Unavailable,
-                ErrorReason::StreamFull,
-                message,
-                hint,
-            )
-        };
-        context.finish(call, Err(refused));
+        context.finish(call, Err(stream_full()));
     }
+}
+
+fn stream_forgotten(last: u64) -> Refusal {
+    let message = format!("the grid knows this stream up to number {last} only");
+    let hint = "check which jobs were accepted, and send the others in a new stream";
+    refusal::refusal(
+        Code::FailedPrecondition,
+        ErrorReason::StreamForgotten,
+        message,
+        hint,
+    )
+}
+
+fn stream_full() -> Refusal {
+    let message = "too many jobs of this stream are unanswered";
+    let hint = "acknowledge the received answers with `answered_sequence`, and continue from there";
+    refusal::refusal(Code::Unavailable, ErrorReason::StreamFull, message, hint)
 }
 
 /// The item for a refused job. Its texts are shortened, as they stay in the state until the client acknowledges them.
