@@ -14,6 +14,8 @@ pub(crate) mod logs;
 pub(crate) mod operations;
 pub(crate) mod out_of_date;
 pub(crate) mod outbox;
+pub(crate) mod outputs;
+mod pages;
 pub(crate) mod progress;
 pub(crate) mod queries;
 pub(crate) mod rate_limit;

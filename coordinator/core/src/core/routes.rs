@@ -18,8 +18,8 @@ use crate::{
     history::{self, History},
     jobs::{
         admission::Intake, archives, definitions, inputs::Inputs, insights, inspect, logs::Logs,
-        operations, out_of_date, progress::Progress, queries, rate_limit::SubmitRateLimiter,
-        requests, results, revisions, spending, streams::Streams,
+        operations, out_of_date, outputs, progress::Progress, queries,
+        rate_limit::SubmitRateLimiter, requests, results, revisions, spending, streams::Streams,
     },
     messages::CallId,
     pools::Pools,
@@ -216,7 +216,7 @@ calls! {
         queries::list_tasks(context, history, &origin, &asked);
     // A worker resolves `job:N/PATH` inputs by this call, as a call of the task that has them.
     ListOutputs(asked)    Owners Read Permission::read(asked.job_id) =>
-        queries::list_outputs(context, history, specs, &origin, &asked);
+        outputs::list_outputs(context, history, specs, &origin, &asked);
     // Only the leader has the workers' staging reports.
     ExplainJob(asked)     Viewers LeaderRead Permission::see(asked.job_id) =>
         out_of_date::explain(context, history, (sessions, pools.needs()), origin, asked);

@@ -2,13 +2,12 @@
 
 use std::cmp::Reverse;
 
-use bytes::Bytes;
 use proto::{
     internal::{Caller, Refusal, call_response::Response},
     ranges::Effort,
     v1,
 };
-use scheduler::{Feature, Holdings, JobFilter, Reader, State, TaskOutputs, Visibility};
+use scheduler::{Holdings, JobFilter, State, Visibility};
 
 use crate::{
     auth::authorization::{Action, Rights},
@@ -16,6 +15,7 @@ use crate::{
     core::context::Context,
     history::History,
     jobs::{
+        pages::{page_size, page_start, token},
         requests::{self, select},
         revisions, rows, spending, staging, steps, submission,
     },
@@ -23,7 +23,6 @@ use crate::{
     pools::{self, Needs},
     refusal::{self, invalid},
     workers::sessions::Sessions,
-    workers::specs::Specs,
 };
 
 pub(crate) fn get_queue(
@@ -316,14 +315,6 @@ pub(crate) fn plan_jobs(
     Ok(Response::PlanJobs(v1::PlanJobsResponse { plans }))
 }
 
-fn page_size(asked: u32, default: usize) -> usize {
-    if asked == 0 {
-        default
-    } else {
-        (asked as usize).min(limits::MAX_PAGE_SIZE)
-    }
-}
-
 /// Removes repeated states, since every job or task is compared with the whole list.
 fn distinct<T: PartialEq>(states: impl Iterator<Item = T>) -> Vec<T> {
     let mut distinct = Vec::new();
@@ -333,24 +324,6 @@ fn distinct<T: PartialEq>(states: impl Iterator<Item = T>) -> Vec<T> {
         }
     }
     distinct
-}
-
-fn page_start<T: std::str::FromStr>(token: &str) -> Result<Option<T>, Refusal> {
-    if token.is_empty() {
-        return Ok(None);
-    }
-    let malformed = |_| {
-        invalid(
-            "page_token",
-            format!("invalid page token `{token}`"),
-            "start again without a page token",
-        )
-    };
-    token.parse().map(Some).map_err(malformed)
-}
-
-fn token<T: ToString>(next: Option<T>) -> String {
-    next.map(|next| next.to_string()).unwrap_or_default()
 }
 
 /// Lists the largest owners, ordered by their number of unended tasks.
@@ -504,149 +477,6 @@ pub(crate) fn list_tasks(
         tasks,
         next_page_token: token(next),
     }))
-}
-
-pub(crate) fn list_outputs(
-    context: &Context,
-    history: &History,
-    specs: &mut Specs,
-    origin: &CallOrigin,
-    request: &v1::ListOutputsRequest,
-) -> Result<Response, Refusal> {
-    let state = history.state_for(context, origin.call, request.job_id);
-    let missing = || refusal::job_not_found(request.job_id);
-    let ranges = state.ranges(request.job_id).ok_or_else(missing)?;
-    let selection = select(request.job_id, ranges, &request.ranges)?;
-    let from = page_start(&request.page_token)?.unwrap_or(0);
-    let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
-    let staging = staging_reader(context.state(), specs, origin, request.job_id);
-    let states: &[v1::TaskState] = match request.revision {
-        Some(revision) => {
-            check_revision(state, request.job_id, revision)?;
-            &[]
-        }
-        // A rerun of results always adds a revision.
-        None if staging.is_some() && state.current_revision(request.job_id) > 0 => &[],
-        None => &[v1::TaskState::Succeeded],
-    };
-    let (ordinals, next) = state
-        .ordinals(request.job_id, &selection, states, from, limit)
-        .ok_or_else(missing)?;
-
-    let mut page = v1::ListOutputsResponse {
-        next_page_token: token(next),
-        ..v1::ListOutputsResponse::default()
-    };
-    for ordinal in ordinals {
-        let outputs = match (request.revision, staging) {
-            (Some(revision), _) => state.outputs_of_revision(request.job_id, ordinal, revision),
-            (None, Some((reader, granted_ms))) => {
-                state.outputs_for_reader(request.job_id, ordinal, reader, granted_ms)
-            }
-            (None, None) => state.result(request.job_id, ordinal),
-        };
-        let Some(outputs) = outputs else {
-            continue;
-        };
-
-        let index = state.index_of(request.job_id, ordinal).unwrap_or_default();
-        if outputs.manifest.hash.is_empty() {
-            page.objects.extend(inline_objects(index, outputs));
-        } else {
-            let grid_prefix = &context.settings().grid_prefix;
-            page.stored
-                .push(stored_manifest(index, &outputs, grid_prefix));
-        }
-    }
-    Ok(Response::ListOutputs(page))
-}
-
-/// The reader and the time of its grant, if this call is for a task with inputs from `source` whose start isn't reported
-/// yet. All other callers get only results.
-fn staging_reader(
-    state: &State,
-    specs: &mut Specs,
-    origin: &CallOrigin,
-    source: u64,
-) -> Option<(Reader, i64)> {
-    if !state.has(Feature::ReadableSuperseded) {
-        return None;
-    }
-
-    let task = origin.parent?;
-    if !specs.reads_from(state, task.job_id, source) {
-        return None;
-    }
-
-    let ordinal = proto::ranges::ordinal_of(state.ranges(task.job_id)?, task.index)?;
-    let granted_ms = state.staging_granted_ms(task.job_id, ordinal)?;
-    Some((state.reader(task.job_id, source)?, granted_ms))
-}
-
-fn check_revision(state: &State, job: u64, revision: u32) -> Result<(), Refusal> {
-    let newest = state.current_revision(job);
-    if revision <= newest {
-        return Ok(());
-    }
-
-    let message = format!("job {job} has no revision {revision}; its newest is {newest}");
-    let hint = format!("`millgrid show {job}` lists its revisions");
-    Err(refusal::not_found("revision", message, &hint))
-}
-
-/// The objects of a task whose manifest is in the state.
-fn inline_objects(index: u64, outputs: TaskOutputs) -> impl Iterator<Item = v1::OutputObject> {
-    let TaskOutputs {
-        attempt,
-        revision,
-        is_superseded,
-        manifest,
-        etags,
-    } = outputs;
-    let mut etags = etags.into_iter();
-    let provenance_hash = manifest.provenance_hash;
-
-    manifest
-        .entries
-        .into_iter()
-        .map(move |entry| v1::OutputObject {
-            index,
-            attempt,
-            url: format!("s3://{}/{}", entry.bucket, entry.key),
-            path: entry.path,
-            size: entry.size,
-            etag: etags.next().unwrap_or_default(),
-            revision,
-            superseded: is_superseded,
-            provenance_hash: provenance_hash.clone(),
-            unchanged_input: entry.unchanged_input,
-        })
-}
-
-/// The location of a task's manifest, and the ETags of the objects in it.
-fn stored_manifest(index: u64, outputs: &TaskOutputs, grid_prefix: &str) -> v1::StoredManifest {
-    let manifest = &outputs.manifest;
-    let url = |hash: &blake3::Hash| format!("{grid_prefix}manifests/{}", hash.to_hex());
-    let hash = blake3::Hash::from_slice(&manifest.hash).ok();
-    let etags_hash = outputs
-        .etags
-        .first()
-        .and_then(|text| blake3::Hash::from_hex(text).ok());
-    v1::StoredManifest {
-        index,
-        attempt: outputs.attempt,
-        entry_count: manifest.entry_count,
-        url: hash.as_ref().map(url).unwrap_or_default(),
-        hash: manifest.hash.clone(),
-        etags_url: etags_hash.as_ref().map(url).unwrap_or_default(),
-        etags_hash: etags_hash
-            .map(|hash| Bytes::copy_from_slice(hash.as_bytes()))
-            .unwrap_or_default(),
-        revision: outputs.revision,
-        superseded: outputs.is_superseded,
-        provenance_hash: manifest.provenance_hash.clone(),
-        unchanged_input_count: manifest.unchanged_input_count,
-    }
 }
 
 pub(crate) fn list_workers(
