@@ -7,7 +7,7 @@ use proto::{
     limits,
     v1::{self, SeriesScope, count_jobs_request::GroupBy},
 };
-use scheduler::{Grouping, TimelineQuery, Visibility};
+use scheduler::{Grouping, State, TimelineQuery, Visibility};
 
 use crate::{
     auth::authorization::{Action, Rights},
@@ -87,43 +87,33 @@ pub(crate) fn timeline(
     request: v1::GetTimelineRequest,
 ) -> Result<(), Refusal> {
     if request.job_id == 0 && request.worker.is_empty() {
-        return Err(invalid(
-            "job_id",
-            "a timeline needs a job or a worker",
-            "set `job_id`, `worker` or both",
-        ));
+        let message = "a timeline needs a job or a worker";
+        return Err(invalid("job_id", message, "set `job_id`, `worker` or both"));
     }
-    let [start_ms, end_ms] =
-        [request.start_time, request.end_time].map(|time| time.as_ref().map(queries::wall_ms));
-    if start_ms
-        .zip(end_ms)
-        .is_some_and(|(start, end)| end <= start)
+
+    let start_ms = request.start_time.as_ref().map(queries::wall_ms);
+    let end_ms = request.end_time.as_ref().map(queries::wall_ms);
+    if let Some(start_ms) = start_ms
+        && let Some(end_ms) = end_ms
+        && end_ms <= start_ms
     {
-        return Err(invalid(
-            "end_time",
-            "the window is empty",
-            "give an `end_time` after the `start_time`",
-        ));
+        let hint = "give an `end_time` after the `start_time`";
+        return Err(invalid("end_time", "the window is empty", hint));
     }
+
+    let most_attempts = limits::TIMELINE_ATTEMPTS;
     let query = TimelineQuery {
         job: (request.job_id != 0).then_some(request.job_id),
         worker: queries::filter_text("worker", &request.worker)?,
         sight: sight(context, &origin.caller),
         start_ms,
         end_ms,
-        max_attempts: bounded(
-            request.max_attempts,
-            limits::TIMELINE_ATTEMPTS,
-            limits::TIMELINE_ATTEMPTS,
-        ),
+        max_attempts: bounded(request.max_attempts, most_attempts, most_attempts),
         intervals: bounded(request.intervals, 200, limits::TIMELINE_INTERVALS),
     };
-    summarize(
-        context,
-        origin,
-        Question::Timeline(query),
-        history.moved(origin.call, request.job_id),
-    );
+
+    let archived = history.moved(origin.call, request.job_id);
+    summarize(context, origin, Question::Timeline(query), archived);
     Ok(())
 }
 
@@ -169,51 +159,63 @@ pub(crate) fn series(
     origin: &CallOrigin,
     request: &v1::GetSeriesRequest,
 ) -> Result<(), Refusal> {
-    let state = context.state();
     let name = queries::filter_text("name", &request.name)?.unwrap_or_default();
-    let missing = |kind: &str| {
-        let hint = format!("see the {kind}s with `millgrid {kind} ls`");
-        Err(refusal::not_found(
-            "name",
-            format!("{kind} `{name}` doesn't exist"),
-            &hint,
-        ))
-    };
-    let scope = match SeriesScope::try_from(request.scope) {
-        Ok(SeriesScope::Unspecified | SeriesScope::Grid) if name.is_empty() => SeriesScope::Grid,
-        Ok(SeriesScope::Queue) if !name.is_empty() && state.queue(&name).is_none() => {
-            return missing("queue");
-        }
-        Ok(SeriesScope::Pool) if !name.is_empty() && !state.pool_names().contains(&name) => {
-            return missing("pool");
-        }
-        Ok(scope @ (SeriesScope::Queue | SeriesScope::Pool)) => scope,
-        Ok(SeriesScope::Unspecified | SeriesScope::Grid) | Err(_) => {
-            return Err(invalid(
-                "scope",
-                "invalid scope",
-                "ask for a queue, a pool, or without a name for the grid",
-            ));
-        }
-    };
-    let window_s = u32::try_from(request.window.map_or(3_600, |window| window.seconds)).ok();
-    let Some(window_s) = window_s.filter(|seconds| (1..=series::SPAN_S).contains(seconds)) else {
-        return Err(invalid(
-            "window",
-            "the window is out of range",
-            "ask for 1 second to 7 days",
-        ));
-    };
-    let max_points = bounded(request.max_points, 360, limits::SERIES_POINTS);
+    let scope = series_scope(request.scope, &name)?;
+    check_exists(context.state(), scope, &name)?;
+
     let question = Question::Series {
         scope,
         name,
-        window_s,
-        max_points,
+        window_s: series_window_s(request)?,
+        max_points: bounded(request.max_points, 360, limits::SERIES_POINTS),
         needed: needed(context, needs),
     };
+
     summarize(context, origin, question, None);
     Ok(())
+}
+
+/// The scope of a series. The default is the grid, which takes no name.
+fn series_scope(asked: i32, name: &str) -> Result<SeriesScope, Refusal> {
+    match SeriesScope::try_from(asked) {
+        Ok(SeriesScope::Unspecified | SeriesScope::Grid) if name.is_empty() => {
+            Ok(SeriesScope::Grid)
+        }
+        Ok(scope @ (SeriesScope::Queue | SeriesScope::Pool)) => Ok(scope),
+        Ok(SeriesScope::Unspecified | SeriesScope::Grid) | Err(_) => {
+            let hint = "ask for a queue, a pool, or without a name for the grid";
+            Err(invalid("scope", "invalid scope", hint))
+        }
+    }
+}
+
+/// Refuses a series that names a queue or a pool which doesn't exist.
+fn check_exists(state: &State, scope: SeriesScope, name: &str) -> Result<(), Refusal> {
+    if name.is_empty() {
+        return Ok(());
+    }
+
+    let missing = match scope {
+        SeriesScope::Queue if state.queue(name).is_none() => "queue",
+        SeriesScope::Pool if !state.pool_names().iter().any(|pool| pool == name) => "pool",
+        _ => return Ok(()),
+    };
+
+    let message = format!("{missing} `{name}` doesn't exist");
+    let hint = format!("see the {missing}s with `millgrid {missing} ls`");
+    Err(refusal::not_found("name", message, &hint))
+}
+
+fn series_window_s(request: &v1::GetSeriesRequest) -> Result<u32, Refusal> {
+    let seconds = request.window.map_or(3_600, |window| window.seconds);
+
+    match u32::try_from(seconds) {
+        Ok(seconds) if (1..=series::SPAN_S).contains(&seconds) => Ok(seconds),
+        _ => {
+            let hint = "ask for 1 second to 7 days";
+            Err(invalid("window", "the window is out of range", hint))
+        }
+    }
 }
 
 /// The leader's present view of the grid.
@@ -245,7 +247,7 @@ fn summarize(
     context: &mut Context,
     origin: &CallOrigin,
     question: Question,
-    archived: Option<&scheduler::State>,
+    archived: Option<&State>,
 ) {
     let caller = origin.caller.name.clone();
     let state = context.state().clone();

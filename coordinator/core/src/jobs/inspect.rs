@@ -62,44 +62,45 @@ fn inspect_one(
     &Target { job_id, index }: &Target,
 ) -> Option<Inspection> {
     let state = history.state_for(context, origin.call, job_id);
-    state
-        .whose(job_id)
-        .filter(|place| Rights::of(context.state(), &origin.caller).may(Action::See, *place))?;
+    let whose = state.whose(job_id)?;
+    if !Rights::of(context.state(), &origin.caller).may(Action::See, whose) {
+        return None;
+    }
+
     let ranges = state.ranges(job_id)?;
-    let ordinal = index.map_or(Some(0), |index| proto::ranges::ordinal_of(ranges, index))?;
-    let task = state.task(job_id, ordinal, true)?;
+    let ordinal = match index {
+        Some(index) => Some(proto::ranges::ordinal_of(ranges, index)?),
+        None => None,
+    };
+    // A target that is a whole job shows its first task.
+    let task = state.task(job_id, ordinal.unwrap_or(0), true)?;
     let job = queries::job_with_spec(context, history, origin, job_id)?;
-    let waits = match index {
+
+    let is_waiting = match index {
         Some(_) => matches!(task.state(), TaskState::Waiting | TaskState::Queued),
         None => matches!(job.state(), JobState::Waiting | JobState::Queued),
     };
-    let explain = || {
-        queries::explain(
-            context,
-            history,
-            leader,
-            origin,
-            &v1::ExplainJobRequest { job_id, index },
-        )
-        .ok()
-    };
-    let explanation = waits.then(explain).flatten();
+    let mut explanation = None;
+    if is_waiting {
+        let request = v1::ExplainJobRequest { job_id, index };
+        explanation = queries::explain(context, history, leader, origin, &request).ok();
+    }
 
-    let is_queued = explanation
-        .as_ref()
-        .is_some_and(|explanation| explanation.state() == TaskState::Queued);
-    let infeasibility = || {
+    let mut infeasibility = None;
+    if let Some(explanation) = &explanation
+        && explanation.state() == TaskState::Queued
+    {
         let (sessions, _) = leader;
         let absent = sessions.absent_workers(context.state(), context.now_ms());
-        let ordinal = index.map(|_| ordinal);
         let ceilings = &context.settings().pools;
-        state.infeasibility(job_id, ordinal, ceilings, absent.as_deref())
-    };
+        infeasibility = state.infeasibility(job_id, ordinal, ceilings, absent.as_deref());
+    }
+
     Some(Inspection {
         job: Some(job),
         task: Some(task),
         explanation,
-        infeasibility: is_queued.then(infeasibility).flatten(),
+        infeasibility,
     })
 }
 

@@ -70,6 +70,63 @@ impl Reports {
         u32::try_from((done_parts * 100 / all_parts).min(100)).ok()
     }
 
+    /// Updates a task's report. A request without numbers or without a message keeps the earlier ones.
+    fn update(&mut self, index: u64, request: &ReportProgressRequest) {
+        let mut report = self.take(index);
+
+        if request.total > 0 {
+            report.done = request.done;
+            report.total = request.total;
+        }
+        if !request.message.is_empty() {
+            report.message = staging::line(&request.message);
+            self.speaker = index;
+            self.newest.clone_from(&report.message);
+        }
+
+        self.done += u128::from(report.done);
+        self.total += u128::from(report.total);
+        self.done_parts += report.done_parts();
+        self.by_index.insert(index, report);
+    }
+
+    /// The reported progress of one task. `may_read` is whether the caller may see its message.
+    fn of_task(&self, job_id: u64, index: u64, may_read: bool) -> v1::Progress {
+        let mut progress = v1::Progress {
+            job_id,
+            message_index: index,
+            ..v1::Progress::default()
+        };
+
+        if let Some(report) = self.by_index.get(&index) {
+            progress.done = report.done;
+            progress.total = report.total;
+            if may_read {
+                progress.message.clone_from(&report.message);
+            }
+        }
+        progress
+    }
+
+    /// The reported progress of all tasks together, with the newest message if the caller may read it.
+    fn of_job(&self, state: &State, job_id: u64, may_read: bool) -> v1::Progress {
+        let mut progress = v1::Progress {
+            job_id,
+            done: u64::try_from(self.done).unwrap_or(u64::MAX),
+            total: u64::try_from(self.total).unwrap_or(u64::MAX),
+            message_index: self.speaker,
+            ..v1::Progress::default()
+        };
+
+        if progress.total > 0 {
+            progress.job_percent = state.job(job_id).and_then(|job| self.job_percent(&job));
+        }
+        if may_read {
+            progress.message.clone_from(&self.newest);
+        }
+        progress
+    }
+
     fn take(&mut self, index: u64) -> Report {
         let report = self.by_index.remove(&index).unwrap_or_default();
         self.done -= u128::from(report.done);
@@ -96,30 +153,17 @@ impl Progress {
                 hint,
             ));
         };
-        if request.done > request.total {
-            let message = format!(
-                "{} is more than the total of {}",
-                request.done, request.total
-            );
-            return Err(invalid(
-                "done",
-                message,
-                "give what is done first, e.g. 40 of 100",
-            ));
+
+        let done = request.done;
+        let total = request.total;
+        if done > total {
+            let message = format!("{done} is more than the total of {total}");
+            let hint = "give what is done first, e.g. 40 of 100";
+            return Err(invalid("done", message, hint));
         }
+
         let reports = self.0.entry(task.job_id).or_default();
-        let mut report = reports.take(task.index);
-        if request.total > 0 {
-            (report.done, report.total) = (request.done, request.total);
-        }
-        if !request.message.is_empty() {
-            (report.message, reports.speaker) = (staging::line(&request.message), task.index);
-            reports.newest.clone_from(&report.message);
-        }
-        reports.done += u128::from(report.done);
-        reports.total += u128::from(report.total);
-        reports.done_parts += report.done_parts();
-        reports.by_index.insert(task.index, report);
+        reports.update(task.index, request);
         Ok(Response::ReportProgress(ReportProgressResponse {}))
     }
 
@@ -132,73 +176,42 @@ impl Progress {
         origin: &CallOrigin,
         request: &ListProgressRequest,
     ) -> Result<Response, Refusal> {
-        if request.job_ids.len() > limits::MAX_PAGE_SIZE {
-            let message = format!(
-                "{} jobs, {} at most",
-                request.job_ids.len(),
-                limits::MAX_PAGE_SIZE
-            );
+        let count = request.job_ids.len();
+        if count > limits::MAX_PAGE_SIZE {
+            let message = format!("{count} jobs, {} at most", limits::MAX_PAGE_SIZE);
             return Err(invalid("job_ids", message, "ask in several calls"));
         }
+
         let rights = Rights::of(state, &origin.caller);
-        let silent = Reports::default();
-        let of_job = |job_id: &u64| {
-            let reports = self.0.get(job_id).unwrap_or(&silent);
-            let whose = state
-                .whose(*job_id)
-                .filter(|whose| rights.may(Action::See, *whose))?;
-            let fitted = |sum: u128| u64::try_from(sum).unwrap_or(u64::MAX);
-            let (done, total) = match request.index {
-                Some(index) => reports
-                    .by_index
-                    .get(&index)
-                    .map_or((0, 0), |report| (report.done, report.total)),
-                None => (fitted(reports.done), fitted(reports.total)),
+        let no_reports = Reports::default();
+        let mut listed = Vec::new();
+
+        for &job_id in &request.job_ids {
+            let Some(whose) = state.whose(job_id) else {
+                continue;
             };
-            let job_percent = if request.index.is_none() && total > 0 {
-                state.job(*job_id).and_then(|job| reports.job_percent(&job))
-            } else {
-                None
-            };
-            let message_index = request.index.unwrap_or(reports.speaker);
-            let said = match request.index {
-                Some(index) => reports.by_index.get(&index).map(|report| &report.message),
-                None => Some(&reports.newest),
-            };
-            let message = said
-                .filter(|_| rights.may(Action::Read, whose))
-                .cloned()
-                .unwrap_or_default();
-            // Each job costs a look at every session.
-            let staging = match request.staging && request.job_ids.len() == 1 {
-                true => staging::sentences(state, sessions.staging_of(*job_id), request.index),
-                false => Vec::new(),
-            };
-            let usage = match request.usage && request.job_ids.len() == 1 {
-                true => usage_of(state, sessions, *job_id, request.index),
-                false => Vec::new(),
-            };
-            let reported_usage = |session, key: &v1::AttemptKey| sessions.usage_of(session, key);
-            let stragglers = match request.stragglers && request.job_ids.len() == 1 {
-                true => state.stragglers(*job_id, request.index, log_ms, reported_usage),
-                false => None,
+            if !rights.may(Action::See, whose) {
+                continue;
+            }
+
+            let reports = self.0.get(&job_id).unwrap_or(&no_reports);
+            let may_read = rights.may(Action::Read, whose);
+            let mut progress = match request.index {
+                Some(index) => reports.of_task(job_id, index, may_read),
+                None => reports.of_job(state, job_id, may_read),
             };
 
-            let has_details = !usage.is_empty() || !staging.is_empty() || stragglers.is_some();
-            (total > 0 || !message.is_empty() || has_details).then_some(v1::Progress {
-                job_id: *job_id,
-                done,
-                total,
-                job_percent,
-                message,
-                message_index,
-                staging,
-                usage,
-                stragglers,
-            })
-        };
+            // Each job's details cost a look at every session.
+            if count == 1 {
+                add_details(state, log_ms, sessions, request, &mut progress);
+            }
+            if has_content(&progress) {
+                listed.push(progress);
+            }
+        }
+
         Ok(Response::ListProgress(ListProgressResponse {
-            progress: request.job_ids.iter().filter_map(of_job).collect(),
+            progress: listed,
         }))
     }
 
@@ -240,6 +253,36 @@ impl Progress {
             }
         }
     }
+}
+
+/// Adds the details from workers that a request asks for.
+fn add_details(
+    state: &State,
+    log_ms: u64,
+    sessions: &Sessions,
+    request: &ListProgressRequest,
+    progress: &mut v1::Progress,
+) {
+    let job_id = progress.job_id;
+
+    if request.staging {
+        progress.staging = staging::sentences(state, sessions.staging_of(job_id), request.index);
+    }
+    if request.usage {
+        progress.usage = usage_of(state, sessions, job_id, request.index);
+    }
+    if request.stragglers {
+        let reported_usage = |session, key: &v1::AttemptKey| sessions.usage_of(session, key);
+        progress.stragglers = state.stragglers(job_id, request.index, log_ms, reported_usage);
+    }
+}
+
+fn has_content(progress: &v1::Progress) -> bool {
+    let has_report = progress.total > 0 || !progress.message.is_empty();
+    let has_details =
+        !progress.usage.is_empty() || !progress.staging.is_empty() || progress.stragglers.is_some();
+
+    has_report || has_details
 }
 
 /// The current usage of a job's tasks, or of the one with this index. Only the worker that holds a task is believed.

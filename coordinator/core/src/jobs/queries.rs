@@ -159,65 +159,84 @@ pub(crate) fn job_with_spec(
     origin: &CallOrigin,
     id: u64,
 ) -> Option<v1::Job> {
+    // An archived job is in a state of its own. Rights, budgets and webhooks are only in the current one.
     let state = history.state_for(context, origin.call, id);
-    let rights = Rights::of(context.state(), &origin.caller);
+    let current = context.state();
+    let rights = Rights::of(current, &origin.caller);
+
     let mut job = state.job(id)?;
+    let may_read = rights.may(Action::Read, (&job.owner, &job.queue));
+
     if job.end_time.is_none() {
-        job.budget_warnings = spending::warnings(context.state(), &job.owner, &job.queue);
+        job.budget_warnings = spending::warnings(current, &job.owner, &job.queue);
         job.budget_warnings
             .retain(|budget| rights.may_see_budget(budget));
     }
-    let spec = state.spec(id).zip(state.submission(id));
-    let is_legacy = spec
-        .as_ref()
-        .is_some_and(|(spec, _)| context.state().has_legacy_syntax(id, spec));
-    job.spec = spec
-        .and_then(|(spec, view)| submission::write(&spec, &view))
-        .map(Box::new);
-    if let Some(spec) = job.spec.as_mut().filter(|_| is_legacy) {
-        // A client may submit this spec again.
-        proto::legacy::to_current_syntax(spec);
-    }
-    job.spec
-        .iter_mut()
-        .for_each(|spec| steps::resolve(spec, id));
-    let may_read = rights.may(Action::Read, (&job.owner, &job.queue));
-    job.revisions = revisions::list(state, id, may_read);
-    if let Some(obstacle) = context.state().retry_obstacle(id) {
+    if let Some(obstacle) = current.retry_obstacle(id) {
         job.retry_obstacle = obstacle.message;
     }
-    job.webhook_status = context.state().webhook_status(id).filter(|_| may_read);
-    if let Some(spec) = job.spec.as_mut().filter(|_| !may_read) {
-        // Environment, script and secrets are private. So are hashes: anyone who knows one can have the file staged.
-        let files = spec.files.iter_mut().filter_map(|file| file.blob.as_mut());
-        let rows = spec
-            .array
-            .iter_mut()
-            .filter_map(|array| array.rows.as_mut()?.blob.as_mut());
-        files.chain(rows).for_each(|blob| blob.chunk_hashes.clear());
-        spec.env
-            .values_mut()
-            .chain(spec.secrets.values_mut())
-            .for_each(String::clear);
-        spec.script.clear();
-        spec.annotation.clear();
-        spec.webhook.clear();
-        spec.node_overrides
-            .iter_mut()
-            .flat_map(|nodes| nodes.env.values_mut())
-            .for_each(String::clear);
-        for archive in &mut spec.archives {
-            archive.hash.clear();
-            archive.git_commit.clear();
-            archive.git_dirty = false;
-        }
-        spec.task_files
-            .iter_mut()
-            .for_each(|task_files| *task_files = v1::TaskFiles::default());
-        spec.image.iter_mut().for_each(|image| image.secret.clear());
+    job.revisions = revisions::list(state, id, may_read);
+    job.webhook_status = current.webhook_status(id).filter(|_| may_read);
+
+    let mut spec = submitted_spec(context, state, id);
+    if !may_read && let Some(spec) = &mut spec {
+        hide_private_fields(spec);
     }
-    job.parent = job.spec.as_mut().and_then(|spec| spec.parent.take());
+    job.parent = spec.as_mut().and_then(|spec| spec.parent.take());
+    job.spec = spec.map(Box::new);
+
     Some(job)
+}
+
+/// A job's spec, in a form that a client may submit again. `state` is the one that holds the job.
+fn submitted_spec(context: &Context, state: &State, id: u64) -> Option<v1::JobSpec> {
+    let encoded = state.spec(id)?;
+    let view = state.submission(id)?;
+    let mut spec = submission::write(&encoded, &view)?;
+
+    if context.state().has_legacy_syntax(id, &encoded) {
+        proto::legacy::to_current_syntax(&mut spec);
+    }
+    steps::resolve(&mut spec, id);
+
+    Some(spec)
+}
+
+/// Clears the environment, script and secrets. Hashes are private too: anyone who knows one can have the file staged.
+fn hide_private_fields(spec: &mut v1::JobSpec) {
+    spec.script.clear();
+    spec.annotation.clear();
+    spec.webhook.clear();
+
+    spec.env.values_mut().for_each(String::clear);
+    for nodes in &mut spec.node_overrides {
+        nodes.env.values_mut().for_each(String::clear);
+    }
+
+    spec.secrets.values_mut().for_each(String::clear);
+    if let Some(image) = &mut spec.image {
+        image.secret.clear();
+    }
+
+    for file in &mut spec.files {
+        if let Some(blob) = &mut file.blob {
+            blob.chunk_hashes.clear();
+        }
+    }
+    if let Some(array) = &mut spec.array
+        && let Some(rows) = &mut array.rows
+        && let Some(blob) = &mut rows.blob
+    {
+        blob.chunk_hashes.clear();
+    }
+    for archive in &mut spec.archives {
+        archive.hash.clear();
+        archive.git_commit.clear();
+        archive.git_dirty = false;
+    }
+    if let Some(task_files) = &mut spec.task_files {
+        *task_files = v1::TaskFiles::default();
+    }
 }
 
 pub(crate) fn explain(
@@ -227,38 +246,39 @@ pub(crate) fn explain(
     origin: &CallOrigin,
     request: &v1::ExplainJobRequest,
 ) -> Result<v1::Explanation, Refusal> {
-    let state = history.state_for(context, origin.call, request.job_id);
-    let ranges = state
-        .ranges(request.job_id)
-        .ok_or_else(|| refusal::job_not_found(request.job_id))?;
-    let ordinal = match request.index {
-        Some(index) => Some(
-            proto::ranges::ordinal_of(ranges, index)
-                .ok_or_else(|| refusal::task_not_found(request.job_id, index))?,
-        ),
-        None => None,
+    let job_id = request.job_id;
+    let state = history.state_for(context, origin.call, job_id);
+    let missing = || refusal::job_not_found(job_id);
+
+    let ranges = state.ranges(job_id).ok_or_else(missing)?;
+    let ordinal_of = |index| {
+        proto::ranges::ordinal_of(ranges, index)
+            .ok_or_else(|| refusal::task_not_found(job_id, index))
     };
+    let ordinal = request.index.map(ordinal_of).transpose()?;
+
     let ceilings = state.ceilings(&context.settings().pools);
-    let explanation = state
+    let mut explanation = state
         .as_of(context.log_ms())
-        .explain(request.job_id, ordinal, &ceilings);
-    let mut explanation = explanation.ok_or_else(|| refusal::job_not_found(request.job_id))?;
-    let rights = Rights::of(context.state(), &origin.caller);
-    let may_see = |job: &u64| {
-        context
-            .state()
-            .whose(*job)
-            .is_some_and(|place| rights.may(Action::See, place))
-    };
-    explanation.evicted_for = explanation.evicted_for.filter(may_see);
-    staging::explain(
-        context.state(),
-        sessions.staging_of(request.job_id),
-        ordinal,
-        &mut explanation,
-    );
+        .explain(job_id, ordinal, &ceilings)
+        .ok_or_else(missing)?;
+    explanation.evicted_for = explanation
+        .evicted_for
+        .filter(|job| may_see(context.state(), &origin.caller, *job));
+
+    // Only the leader knows about slow stagings and the pools' actions.
+    let stagings = sessions.staging_of(job_id);
+    staging::explain(context.state(), stagings, ordinal, &mut explanation);
     pools::explain(context, needs, &mut explanation);
+
     Ok(explanation)
+}
+
+fn may_see(state: &State, caller: &Caller, job: u64) -> bool {
+    let rights = Rights::of(state, caller);
+    state
+        .whose(job)
+        .is_some_and(|whose| rights.may(Action::See, whose))
 }
 
 /// A dry run of a submit, with the same checks. Blobs and archives need not be stored.
@@ -267,52 +287,57 @@ pub(crate) fn plan_jobs(
     origin: &CallOrigin,
     request: v1::PlanJobsRequest,
 ) -> Result<Response, Refusal> {
-    // The fixed cost of a job equals that of checking 500 workers.
-    let most = (limits::MAX_PLAN_CHECKS / (context.state().sessions().len() + 500)).max(1);
-    if request.specs.len() > most {
-        let message = format!(
-            "{} jobs in one request, {most} at most with this number of workers",
-            request.specs.len()
-        );
-        return Err(invalid("specs", message, "ask for some of them"));
-    }
+    let state = context.state();
+    let owner = origin.caller.name.as_str();
+
+    check_plan_size(state, request.specs.len())?;
     steps::check(&request.specs)?;
+
     let mut effort = Effort::of_a_request();
-    let admit = |spec| submission::admit_any_size(spec, context, Some(origin), &mut effort);
-    let mut jobs = request
-        .specs
-        .into_iter()
-        .map(admit)
-        .collect::<Result<Vec<_>, _>>()?;
+    let mut jobs = Vec::new();
+    for spec in request.specs {
+        let job = submission::admit_any_size(spec, context, Some(origin), &mut effort)?;
+        jobs.push(job);
+    }
     requests::add_edges(&mut jobs, request.edges)?;
     if !jobs.is_empty() {
-        context
-            .state()
-            .check_submit(&origin.caller.name, &mut jobs)?;
+        state.check_submit(owner, &mut jobs)?;
     }
-    let ceilings = context.state().ceilings(&context.settings().pools);
-    let mut plans = context
-        .state()
-        .as_of(context.log_ms())
-        .plan_jobs(&jobs, &ceilings);
-    if context.ceilings().is_empty() {
-        // A worker of any size may join such a grid, so a submit wouldn't be refused either.
-        plans.iter_mut().for_each(|plan| plan.infeasible.clear());
-    }
+
+    let ceilings = state.ceilings(&context.settings().pools);
+    let mut plans = state.as_of(context.log_ms()).plan_jobs(&jobs, &ceilings);
+
+    // A worker of any size may join a grid without ceilings, so a submit wouldn't be refused either.
+    let takes_any_size = context.ceilings().is_empty();
     for (job, plan) in jobs.iter().zip(&mut plans) {
-        let state = context.state();
-        let owner = &origin.caller.name;
+        if takes_any_size {
+            plan.infeasible.clear();
+        }
         match origin.parent {
             Some(parent) => state.limit_plan_of_child(owner, job, parent, plan),
             None => state.limit_plan_by_budgets(owner, &job.queue, plan),
         }
     }
-    let warnings = jobs
-        .iter()
-        .zip(&mut plans)
-        .map(|(job, plan)| (&*origin.caller.name, &*job.queue, &mut plan.budget_warnings));
-    spending::add_warnings(context.state(), warnings);
+
+    let planned = jobs.iter().zip(&mut plans);
+    let warnings = planned.map(|(job, plan)| (owner, &*job.queue, &mut plan.budget_warnings));
+    spending::add_warnings(state, warnings);
+
     Ok(Response::PlanJobs(v1::PlanJobsResponse { plans }))
+}
+
+/// Refuses a dry run that would take too long. Each of its jobs is checked against every worker.
+fn check_plan_size(state: &State, jobs: usize) -> Result<(), Refusal> {
+    // The fixed cost of a job equals that of checking 500 workers.
+    let checks_per_job = state.sessions().len() + 500;
+    let most = (limits::MAX_PLAN_CHECKS / checks_per_job).max(1);
+
+    if jobs > most {
+        let message =
+            format!("{jobs} jobs in one request, {most} at most with this number of workers");
+        return Err(invalid("specs", message, "ask for some of them"));
+    }
+    Ok(())
 }
 
 /// Removes repeated states, since every job or task is compared with the whole list.
@@ -444,39 +469,47 @@ pub(crate) fn list_tasks(
     origin: &CallOrigin,
     request: &v1::ListTasksRequest,
 ) -> Result<Response, Refusal> {
-    let state = history.state_for(context, origin.call, request.job_id);
-    let missing = || refusal::job_not_found(request.job_id);
-    let ranges = state.ranges(request.job_id).ok_or_else(missing)?;
-    let selection = select(request.job_id, ranges, &request.ranges)?;
+    let job_id = request.job_id;
+    let state = history.state_for(context, origin.call, job_id);
+    let missing = || refusal::job_not_found(job_id);
+
+    let ranges = state.ranges(job_id).ok_or_else(missing)?;
+    let selection = select(job_id, ranges, &request.ranges)?;
     let states = distinct(request.states());
     let from = page_start(&request.page_token)?.unwrap_or(0);
     let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
-    let (mut tasks, mut next) = state
-        .tasks(
-            request.job_id,
-            &selection,
-            &states,
-            request.attempts,
-            from,
-            limit,
-        )
-        .ok_or_else(missing)?;
-    // Rows are as private as the job's environment.
-    let may_read = |job: v1::Job| {
-        Rights::of(context.state(), &origin.caller).may(Action::Read, (&job.owner, &job.queue))
-    };
-    if request.rows && state.job(request.job_id).is_some_and(may_read) {
-        let spec = state
-            .spec(request.job_id)
-            .and_then(|spec| v1::JobSpec::decode(spec).ok());
-        next = spec
-            .and_then(|spec| rows::fill(context.state(), &spec, ranges, &mut tasks))
-            .or(next);
+
+    let page = state.tasks(job_id, &selection, &states, request.attempts, from, limit);
+    let (mut tasks, mut next) = page.ok_or_else(missing)?;
+
+    if request.rows
+        && let Some(spec) = readable_spec(context, state, &origin.caller, job_id)
+    {
+        // Large rows may cut the page short.
+        let first_left_out = rows::fill(context.state(), &spec, ranges, &mut tasks);
+        next = first_left_out.or(next);
     }
+
     Ok(Response::ListTasks(v1::ListTasksResponse {
         tasks,
         next_page_token: token(next),
     }))
+}
+
+/// A job's stored spec, if the caller may read it. Its rows are as private as its environment.
+fn readable_spec(
+    context: &Context,
+    state: &State,
+    caller: &Caller,
+    id: u64,
+) -> Option<v1::JobSpec> {
+    let job = state.job(id)?;
+    let rights = Rights::of(context.state(), caller);
+    if !rights.may(Action::Read, (&job.owner, &job.queue)) {
+        return None;
+    }
+
+    v1::JobSpec::decode(state.spec(id)?).ok()
 }
 
 pub(crate) fn list_workers(
