@@ -76,48 +76,31 @@ pub(crate) fn set_pool(
     mut asked: v1::SetPoolRequest,
 ) -> Result<Command, Refusal> {
     let request = stamp(origin, &mut asked, |asked| &mut asked.request_id);
-    let v1::SetPoolRequest {
-        name,
-        settings,
-        create,
-        ..
-    } = asked;
-    let settings = settings.unwrap_or_default();
-    let v1::PoolSettings {
-        min,
-        max,
-        idle,
-        boot,
-        machine,
-        groups,
-        prices,
-        backlog,
-        labels,
-        metrics,
-        auto_idle,
-        ..
-    } = settings;
-    let idle_ms = duration_ms(idle.as_ref(), "idle")?;
-    let boot_ms = duration_ms(boot.as_ref(), "boot")?;
+    let settings = asked.settings.unwrap_or_default();
+
+    let idle_ms = duration_ms(settings.idle.as_ref(), "idle")?;
+    let boot_ms = duration_ms(settings.boot.as_ref(), "boot")?;
+    let backlog_ms = duration_ms(settings.backlog.as_ref(), "backlog")?;
+
     Ok(Command::SetPool(SetPool {
         request,
-        name,
-        min,
-        max,
-        idle_ms,
-        boot_ms,
-        machine,
-        create,
+        name: asked.name,
+        create: asked.create,
         removed: false,
-        groups,
-        prices,
-        backlog_ms: duration_ms(backlog.as_ref(), "backlog")?,
-        labels,
-        metrics,
-        auto_idle,
+        min: settings.min,
+        max: settings.max,
+        shared_limit: settings.shared_limit,
+        idle_ms,
+        auto_idle: settings.auto_idle,
+        boot_ms,
+        backlog_ms,
+        machine: settings.machine,
+        groups: settings.groups,
+        labels: settings.labels,
+        metrics: settings.metrics,
+        prices: settings.prices,
         auto_prices: settings.auto_prices,
         removed_prices: settings.removed_prices,
-        shared_limit: settings.shared_limit,
     }))
 }
 

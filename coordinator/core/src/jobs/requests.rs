@@ -264,45 +264,45 @@ pub(crate) fn cancel(
     origin: &CallOrigin,
     mut request: v1::CancelJobRequest,
 ) -> Result<Command, Refusal> {
-    if request.reason.len() > proto::limits::REASON_BYTES {
-        let message = format!(
-            "the reason has more than {} bytes",
-            proto::limits::REASON_BYTES
-        );
+    let most = proto::limits::REASON_BYTES;
+    if request.reason.len() > most {
+        let message = format!("the reason has more than {most} bytes");
         return Err(invalid("reason", message, "shorten it"));
     }
+
     let stamp = stamp(origin, &mut request, |request| &mut request.request_id);
     let tasks = selected(context.state(), request.job_id, &request.ranges)?;
-    if request.cascade && !tasks.is_empty() {
-        let message = "`cascade` can't be used when cancelling single tasks";
-        return Err(invalid(
-            "cascade",
-            message,
-            "cancel the whole job, or leave `cascade` out",
-        ));
+
+    if request.cascade {
+        if !tasks.is_empty() {
+            let message = "`cascade` can't be used when cancelling single tasks";
+            let hint = "cancel the whole job, or leave `cascade` out";
+            return Err(invalid("cascade", message, hint));
+        }
+        check_may_stop_dependents(context.state(), origin, request.job_id)?;
     }
-    if request.cascade && origin.caller.grant.is_some() {
-        let state = context.state();
-        let need = Permission::Jobs(Action::Stop, state.waiting_for(request.job_id));
-        Rights::of(state, &origin.caller).check(&need, |job| state.whose(job))?;
-    }
+
     let max_grace_ms = submission::duration_ms(request.grace.as_ref(), "grace")?;
-    let v1::CancelJobRequest {
-        job_id,
-        reason,
-        cascade,
-        only_unstarted,
-        ..
-    } = request;
     Ok(Command::CancelTasks(CancelTasks {
         request: stamp,
-        job_id,
+        job_id: request.job_id,
         tasks,
-        reason,
-        cascade,
+        reason: request.reason,
+        cascade: request.cascade,
         max_grace_ms,
-        only_unstarted,
+        only_unstarted: request.only_unstarted,
     }))
+}
+
+/// Refuses a cascade unless the caller may stop every job that waits for this one.
+fn check_may_stop_dependents(state: &State, origin: &CallOrigin, job: u64) -> Result<(), Refusal> {
+    // A caller without a grant may do everything.
+    if origin.caller.grant.is_none() {
+        return Ok(());
+    }
+
+    let permission = Permission::Jobs(Action::Stop, state.waiting_for(job));
+    Rights::of(state, &origin.caller).check(&permission, |job| state.whose(job))
 }
 
 pub(crate) fn requeue(

@@ -1,15 +1,16 @@
 //! Retries, which may change what a job runs, and the list of a job's revisions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use proto::{
     ErrorReason,
     archives::PROJECT_PATH,
     image::{Location, Reference},
-    internal::{OrdinalRange, Refusal, RetryTasks, SpecChange, command::Command},
+    internal::{JobSubmission, OrdinalRange, Refusal, RetryTasks, SpecChange, command::Command},
     legacy,
     ranges::Effort,
-    v1::{Archive, JobChange, JobSpec, RetryJobRequest, Revision},
+    v1::{Archive, JobChange, JobSpec, LocalFile, RetryJobRequest, Revision},
 };
 use scheduler::State;
 
@@ -134,9 +135,11 @@ fn admit(
     let state = context.state();
     let job = retry.job_id;
     let before = current_spec(state, job)?;
+
     // The same tag may name another image by now, which workers look up for each revision.
     let names_image = !change.image.is_empty();
     let discards_checkpoint = change.discard_checkpoint;
+
     let mut spec = changed(before.clone(), change);
     if discards_checkpoint {
         discards::add(state, retry, &mut spec)?;
@@ -145,31 +148,47 @@ fn admit(
         return Ok(None);
     }
     check_additions(job, &before, &spec)?;
+
+    // The submit's own spec isn't stored: the job keeps its parent and its place for results.
     spec.grant = authorization::encoded_grant(&origin.caller);
-    let has_discards = !spec.discarded_checkpoints.is_empty();
+    let encoded = encode_revision(state, job, &spec);
+    let mut checked = admit_as_submit(context, origin, job, &encoded)?;
+
+    submission::require_label(&mut checked, proto::results::LABEL);
+    if !spec.discarded_checkpoints.is_empty() {
+        submission::require_label(&mut checked, proto::stall::LABEL);
+    }
+
+    Ok(Some(SpecChange {
+        base_revision: state.current_revision(job),
+        spec: encoded,
+        blobs: checked.blobs,
+        constraints: checked.constraints,
+    }))
+}
+
+/// Encodes a job's new spec, with a mark where its placeholders would otherwise be read in the old syntax.
+fn encode_revision(state: &State, job: u64, spec: &JobSpec) -> Bytes {
     let mut encoded = spec.encode_to_vec();
     if state.has_legacy_syntax(job, &encoded) {
         legacy::mark_current(&mut encoded);
     }
-    let spec = encoded.into();
-    // The submit's own spec isn't used: the job keeps its parent and its place for results.
-    let whole = state
-        .submission(job)
-        .and_then(|view| submission::write(&spec, &view))
+    encoded.into()
+}
+
+/// Validates a job's new spec, together with its other settings, as if it were submitted now.
+fn admit_as_submit(
+    context: &Context,
+    origin: &CallOrigin,
+    job: u64,
+    encoded: &Bytes,
+) -> Result<JobSubmission, Refusal> {
+    let view = context.state().submission(job);
+    let whole = view
+        .and_then(|view| submission::write(encoded, &view))
         .unwrap_or_default();
-    let mut checked =
-        submission::admit_any_size(whole, context, Some(origin), &mut Effort::of_a_request())?;
-    submission::require_label(&mut checked, proto::results::LABEL);
-    if has_discards {
-        submission::require_label(&mut checked, proto::stall::LABEL);
-    }
-    let base_revision = state.current_revision(job);
-    Ok(Some(SpecChange {
-        base_revision,
-        spec,
-        blobs: checked.blobs,
-        constraints: checked.constraints,
-    }))
+
+    submission::admit_any_size(whole, context, Some(origin), &mut Effort::of_a_request())
 }
 
 /// Refuses a first project or image for a job whose paths were fixed without one.
@@ -198,53 +217,69 @@ fn check_additions(job: u64, before: &JobSpec, after: &JobSpec) -> Result<(), Re
 
 /// All revisions of a job; none if it was never changed. `may_read` is whether the caller may read the job's spec.
 pub(crate) fn list(state: &State, job: u64, may_read: bool) -> Vec<Revision> {
-    let newest @ 1.. = state.current_revision(job) else {
+    let newest = state.current_revision(job);
+    if newest == 0 {
         return Vec::new();
-    };
+    }
+
     let mut revisions: Vec<Revision> = (0..=newest)
         .filter_map(|number| state.revision(job, number))
         .collect();
     if !may_read {
         return revisions;
     }
+
     // Many revisions may share one large spec, which is decoded once.
-    let encoded = |number| state.spec_of_revision(job, number).unwrap_or_default();
-    let distinct: BTreeSet<&[u8]> = (0..=newest).map(encoded).collect();
-    let specs: BTreeMap<_, _> = distinct
-        .into_iter()
-        .map(|spec| (spec, JobSpec::decode(spec).unwrap_or_default()))
-        .collect();
-    // A change never removes a variable, so the newest spec has them all.
-    let variables = specs[encoded(newest)].env.iter();
-    let differing = variables.filter(|(name, value)| {
+    let encoded_of = |number| state.spec_of_revision(job, number).unwrap_or_default();
+    let mut specs = BTreeMap::new();
+    for encoded in (0..=newest).map(encoded_of) {
         specs
-            .values()
-            .any(|spec| spec.env.get(*name) != Some(value))
-    });
-    let names: Vec<&String> = differing
-        .map(|(name, _)| name)
-        .take(MAX_SHOWN_VARIABLES)
-        .collect();
+            .entry(encoded)
+            .or_insert_with(|| JobSpec::decode(encoded).unwrap_or_default());
+    }
+
+    let variables = changed_variables(&specs[encoded_of(newest)], &specs);
     for revision in &mut revisions {
-        let spec = &specs[encoded(revision.number)];
-        revision.project_hash = spec
-            .project()
-            .map(|project| project.hash.clone())
-            .unwrap_or_default();
-        if let Some(project) = spec.project() {
-            revision.git_commit.clone_from(&project.git_commit);
-            revision.git_dirty = project.git_dirty;
-        }
-        revision.image = spec
-            .image
-            .as_ref()
-            .map(|image| image.reference.clone())
-            .unwrap_or_default();
-        let shown =
-            |name: &&String| Some((staging::line(name), staging::line(spec.env.get(*name)?)));
-        revision.env = names.iter().filter_map(shown).collect();
+        let spec = &specs[encoded_of(revision.number)];
+        describe(revision, spec, &variables);
     }
     revisions
+}
+
+/// The names of the variables that differ between revisions. A change never removes one, so `newest` has them all.
+fn changed_variables<'a>(newest: &'a JobSpec, specs: &BTreeMap<&[u8], JobSpec>) -> Vec<&'a str> {
+    let mut names = Vec::new();
+
+    for (name, value) in &newest.env {
+        let differs = specs.values().any(|spec| spec.env.get(name) != Some(value));
+        if differs {
+            names.push(name.as_str());
+        }
+        if names.len() == MAX_SHOWN_VARIABLES {
+            break;
+        }
+    }
+    names
+}
+
+/// Adds a spec's project, image and values of `variables` to its revision.
+fn describe(revision: &mut Revision, spec: &JobSpec, variables: &[&str]) {
+    if let Some(project) = spec.project() {
+        revision.project_hash.clone_from(&project.hash);
+        revision.git_commit.clone_from(&project.git_commit);
+        revision.git_dirty = project.git_dirty;
+    }
+    if let Some(image) = &spec.image {
+        revision.image.clone_from(&image.reference);
+    }
+
+    for &name in variables {
+        if let Some(value) = spec.env.get(name) {
+            revision
+                .env
+                .insert(staging::line(name), staging::line(value));
+        }
+    }
 }
 
 /// The stored spec, in today's placeholder syntax.
@@ -257,63 +292,79 @@ fn current_spec(state: &State, job: u64) -> Result<JobSpec, Refusal> {
     Ok(spec)
 }
 
-fn changed(
-    mut spec: JobSpec,
-    JobChange {
+/// The spec with a change applied. Discarding checkpoints is left to the caller.
+fn changed(mut spec: JobSpec, change: JobChange) -> JobSpec {
+    let JobChange {
         project,
         files,
         image,
         env,
         script,
         discard_checkpoint: _,
-    }: JobChange,
-) -> JobSpec {
+    } = change;
+
     if !script.is_empty() && !spec.script.is_empty() {
         spec.script = script;
     }
     if let Some(project) = project {
-        let project = Archive {
-            path: PROJECT_PATH.to_owned(),
-            ..project
-        };
-        match spec
-            .archives
-            .iter_mut()
-            .find(|archive| archive.path == PROJECT_PATH)
-        {
-            Some(former) => *former = project,
-            None => spec.archives.insert(0, project),
-        }
+        set_project(&mut spec, project);
     }
-    let mut files: BTreeMap<_, _> = files
-        .into_iter()
-        .map(|file| (file.path.clone(), file))
-        .collect();
+    set_files(&mut spec, files);
+
+    // The new values hold on all nodes.
+    for nodes in &mut spec.node_overrides {
+        nodes.env.retain(|name, _| !env.contains_key(name));
+    }
+    spec.env.extend(env);
+
+    if !image.is_empty() {
+        set_image(&mut spec, image);
+    }
+    spec
+}
+
+fn set_project(spec: &mut JobSpec, mut project: Archive) {
+    PROJECT_PATH.clone_into(&mut project.path);
+
+    let former = spec
+        .archives
+        .iter_mut()
+        .find(|archive| archive.path == PROJECT_PATH);
+    match former {
+        Some(former) => *former = project,
+        None => spec.archives.insert(0, project),
+    }
+}
+
+/// Replaces the files that have the same path, and appends the others in the order of their paths.
+fn set_files(spec: &mut JobSpec, files: Vec<LocalFile>) {
+    let mut by_path = BTreeMap::new();
+    for file in files {
+        by_path.insert(file.path.clone(), file);
+    }
+
     for former in &mut spec.files {
-        if let Some(file) = files.remove(&former.path) {
+        if let Some(file) = by_path.remove(&former.path) {
             *former = file;
         }
     }
-    spec.files.extend(files.into_values());
-    // The new values hold on all nodes.
-    spec.node_overrides
-        .iter_mut()
-        .for_each(|nodes| nodes.env.retain(|name, _| !env.contains_key(name)));
-    spec.env.extend(env);
-    if !image.is_empty() {
-        // Without any of these, the job's staging was never decided.
-        spec.current_staging |=
-            spec.outputs.is_empty() && spec.checkpoint.is_none() && spec.image.is_none();
-        spec.reveal_reuse();
-        let former = spec.image.get_or_insert_default();
-        if registry_of(&former.reference) != registry_of(&image) {
-            // One registry's password must not be sent to another.
-            former.secret.clear();
-        }
-        former.reference = image;
-        spec.hide_reuse_by_tag();
+    spec.files.extend(by_path.into_values());
+}
+
+fn set_image(spec: &mut JobSpec, reference: String) {
+    let is_staging_undecided =
+        spec.outputs.is_empty() && spec.checkpoint.is_none() && spec.image.is_none();
+    spec.current_staging |= is_staging_undecided;
+    spec.reveal_reuse();
+
+    let image = spec.image.get_or_insert_default();
+    if registry_of(&image.reference) != registry_of(&reference) {
+        // One registry's password must not be sent to another.
+        image.secret.clear();
     }
-    spec
+    image.reference = reference;
+
+    spec.hide_reuse_by_tag();
 }
 
 fn registry_of(reference: &str) -> Option<String> {
