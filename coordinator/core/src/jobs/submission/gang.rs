@@ -12,20 +12,9 @@ use crate::refusal::invalid;
 /// Refuses options that only a multi-node job may have, and those that it may not.
 pub(super) fn check(spec: &JobSpec) -> Result<(), Refusal> {
     if spec.nodes == 0 {
-        let given = [
-            ("procs", spec.procs > 0),
-            ("launch", spec.launch != 0),
-            ("ready_time", spec.ready_time.is_some()),
-            ("node_overrides", !spec.node_overrides.is_empty()),
-        ];
-        return first_of(given).map_or(Ok(()), |field| {
-            Err(invalid(
-                field,
-                "only a multi-node job has this option",
-                "add `--nodes N`, or leave it out",
-            ))
-        });
+        return refuse_multi_node_options(spec);
     }
+
     if spec.procs > limits::PROCS {
         let message = format!(
             "{} processes per node, {} at most",
@@ -35,24 +24,41 @@ pub(super) fn check(spec: &JobSpec) -> Result<(), Refusal> {
         return Err(invalid("procs", message, "use more nodes"));
     }
     if Launch::try_from(spec.launch).is_err() {
-        return Err(invalid(
-            "launch",
-            format!("unknown launch mode {}", spec.launch),
-            "use `each` or `first`",
-        ));
+        let message = format!("unknown launch mode {}", spec.launch);
+        return Err(invalid("launch", message, "use `each` or `first`"));
     }
+
+    refuse_single_node_options(spec)?;
+    check_overrides(spec)
+}
+
+fn refuse_multi_node_options(spec: &JobSpec) -> Result<(), Refusal> {
+    let given = [
+        ("procs", spec.procs > 0),
+        ("launch", spec.launch != 0),
+        ("ready_time", spec.ready_time.is_some()),
+        ("node_overrides", !spec.node_overrides.is_empty()),
+    ];
+    let Some(field) = first_of(given) else {
+        return Ok(());
+    };
+
+    let message = "only a multi-node job has this option";
+    Err(invalid(field, message, "add `--nodes N`, or leave it out"))
+}
+
+fn refuse_single_node_options(spec: &JobSpec) -> Result<(), Refusal> {
     let given = [
         ("reuse", spec.reuse),
         ("fork_server", spec.fork_server.is_some()),
+        ("takes_input", spec.takes_input),
     ];
-    if let Some(field) = first_of(given.into_iter().chain([("takes_input", spec.takes_input)])) {
-        return Err(invalid(
-            field,
-            "a multi-node job can't have this option",
-            "leave it out",
-        ));
-    }
-    check_overrides(spec)
+    let Some(field) = first_of(given) else {
+        return Ok(());
+    };
+
+    let message = "a multi-node job can't have this option";
+    Err(invalid(field, message, "leave it out"))
 }
 
 fn check_overrides(spec: &JobSpec) -> Result<(), Refusal> {

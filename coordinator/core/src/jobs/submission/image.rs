@@ -16,41 +16,43 @@ pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<Option<Constrai
     let Some(image) = &spec.image else {
         return Ok(None);
     };
-    let location = Reference::parse(&image.reference)
-        .map_err(|why| invalid("image", why, image::HINT))?
-        .location;
-    if let Location::S3(folder) = &location {
+
+    let reference =
+        Reference::parse(&image.reference).map_err(|why| invalid("image", why, image::HINT))?;
+    if let Location::S3(folder) = &reference.location {
         check_place("image", &format!("{folder}/"), grid_prefix)?;
     }
-    if !image.secret.is_empty() && secrets::Source::parse(&image.secret).is_none() {
-        return Err(invalid(
-            "image_secret",
-            "invalid secret source",
-            "write `ssm:/PATH` or `file:NAME`",
-        ));
+    if !image.secret.is_empty() {
+        check_secret(&image.secret, &reference.location)?;
     }
-    if !image.secret.is_empty() && !matches!(location, Location::Registry { .. }) {
-        return Err(invalid(
-            "image_secret",
-            "only a registry takes credentials",
-            "leave it out",
-        ));
-    }
+
     if !image.user.is_empty() && !image::is_user(&image.user) {
-        return Err(invalid(
-            "image_user",
-            "invalid user",
-            "write USER or USER:GROUP, by names or numbers",
-        ));
+        let hint = "write USER or USER:GROUP, by names or numbers";
+        return Err(invalid("image_user", "invalid user", hint));
     }
     if image.entrypoint().contains('\0') {
         return Err(invalid("entrypoint", "it has a zero byte", "remove it"));
     }
+
     Ok(Some(Constraint {
         label: image::LABEL.to_owned(),
         values: vec!["on".to_owned()],
         ..Constraint::default()
     }))
+}
+
+/// Checks the source of the credentials for an image at this location.
+fn check_secret(source: &str, location: &Location) -> Result<(), Refusal> {
+    if secrets::Source::parse(source).is_none() {
+        let hint = "write `ssm:/PATH` or `file:NAME`";
+        return Err(invalid("image_secret", "invalid secret source", hint));
+    }
+
+    if !matches!(location, Location::Registry { .. }) {
+        let message = "only a registry takes credentials";
+        return Err(invalid("image_secret", message, "leave it out"));
+    }
+    Ok(())
 }
 
 /// Whether the job has a setting of its container that older workers would ignore.

@@ -193,56 +193,55 @@ fn check_environment(spec: &JobSpec, environment: &PythonEnvironment) -> Result<
 }
 
 fn check_choices(environment: &PythonEnvironment) -> Result<(), Refusal> {
-    let PythonEnvironment {
-        requirements,
-        python,
-        extras,
-        groups,
-        conda,
-        pixi,
-        ..
-    } = environment;
-    let sources = [requirements, conda, pixi]
-        .into_iter()
-        .chain(selections(environment).take(1));
-    if sources.filter(|source| !source.is_empty()).count() > 1 {
+    if count_sources(environment) > 1 {
         let message = "`requirements`, `conda`, `pixi` and the extras, groups or package of a uv project exclude each other";
         return Err(invalid(ENVIRONMENT, message, "give only one of them"));
     }
-    if !python.is_empty() && !is_built_by_uv(environment) {
-        return Err(invalid(
-            ENVIRONMENT,
-            "`python` is an option of uv",
-            "name the version in the environment's file",
-        ));
+    if !environment.python.is_empty() && !is_built_by_uv(environment) {
+        let hint = "name the version in the environment's file";
+        return Err(invalid(ENVIRONMENT, "`python` is an option of uv", hint));
     }
-    if extras.len().max(groups.len()) > MAX_SELECTIONS {
+
+    if environment.extras.len() > MAX_SELECTIONS || environment.groups.len() > MAX_SELECTIONS {
         let message = format!("more than {MAX_SELECTIONS} extras or groups");
-        return Err(invalid(
-            ENVIRONMENT,
-            message,
-            "define one that includes the others",
-        ));
+        let hint = "define one that includes the others";
+        return Err(invalid(ENVIRONMENT, message, hint));
     }
-    let is_name = |name: &String| {
-        name.len() <= limits::NAME_BYTES
-            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-            && name
-                .chars()
-                .all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
-    };
-    if !selections(environment).all(is_name) || !(pixi.is_empty() || is_name(pixi)) {
+
+    let are_selections_valid = selections(environment).all(|name| is_name(name));
+    let is_pixi_valid = environment.pixi.is_empty() || is_name(&environment.pixi);
+    if !are_selections_valid || !is_pixi_valid {
+        let message = "an extra, group, package or pixi environment has an invalid name";
         let hint = format!(
             "use up to {} letters, digits, `-`, `_` and `.`",
             limits::NAME_BYTES
         );
-        return Err(invalid(
-            ENVIRONMENT,
-            "an extra, group, package or pixi environment has an invalid name",
-            &hint,
-        ));
+        return Err(invalid(ENVIRONMENT, message, &hint));
     }
+
     Ok(())
+}
+
+/// The number of ways in which an environment says what to install.
+fn count_sources(environment: &PythonEnvironment) -> usize {
+    let first_selection = selections(environment).next();
+    let given = [
+        !environment.requirements.is_empty(),
+        !environment.conda.is_empty(),
+        !environment.pixi.is_empty(),
+        first_selection.is_some_and(|name| !name.is_empty()),
+    ];
+
+    given.into_iter().filter(|is_given| *is_given).count()
+}
+
+/// Whether a text can name an extra, a group, a package or a pixi environment.
+fn is_name(text: &str) -> bool {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+
+    text.len() <= limits::NAME_BYTES
+        && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.chars().all(is_allowed)
 }
 
 /// The names that select parts of a uv project.

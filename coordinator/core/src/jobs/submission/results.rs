@@ -25,46 +25,46 @@ pub(super) fn fill_prefixes(
     if !spec.outputs.iter().any(|output| output.to_grid) {
         return Ok(());
     }
-    let Settings {
-        folders,
-        grid_prefix,
-        cluster_id,
-        ..
-    } = settings;
+
     // The queue's name isn't validated yet, and one that is too long is refused later.
     let queue = format!(
         "{:.1$}",
         authorization::queue_of(spec),
         proto::limits::QUEUE_NAME_BYTES
     );
-    let place = match folders.home_of(owner, &queue) {
-        Some(home) => format!("{home}{PUBLISHED}{cluster_id}/{{job}}/"),
-        None if grid_prefix.is_empty() => {
-            let message = "this grid has no S3 prefix in which to keep results";
-            let hint = "name a destination, `--out GLOB=s3://BUCKET/PREFIX/`, or set the coordinators' `grid_prefix`";
-            return Err(refusal(
-                Code::FailedPrecondition,
-                ErrorReason::NoResultStore,
-                message,
-                hint,
-            ));
-        }
-        None => format!(
-            "{grid_prefix}{}",
-            job_prefix(PUBLISHED, owner, cluster_id, "{job}")
-        ),
-    };
+    let place = choose_place(settings, owner, &queue)?;
+
     // A spec with more prefixes is refused for its size.
     let most = proto::limits::SPEC_BYTES / place.len() + 1;
-    for output in spec
-        .outputs
-        .iter_mut()
-        .filter(|output| output.to_grid)
-        .take(most)
-    {
+    let to_grid = spec.outputs.iter_mut().filter(|output| output.to_grid);
+    for output in to_grid.take(most) {
         output.prefix = format!("{place}{{index}}/");
     }
+
     Ok(())
+}
+
+/// The prefix of a job's results, with the placeholder `{job}`: in the owner's home, or else below the grid's prefix.
+fn choose_place(settings: &Settings, owner: &str, queue: &str) -> Result<String, Refusal> {
+    let cluster_id = &settings.cluster_id;
+    if let Some(home) = settings.folders.home_of(owner, queue) {
+        return Ok(format!("{home}{PUBLISHED}{cluster_id}/{{job}}/"));
+    }
+
+    let grid_prefix = &settings.grid_prefix;
+    if grid_prefix.is_empty() {
+        let message = "this grid has no S3 prefix in which to keep results";
+        let hint = "name a destination, `--out GLOB=s3://BUCKET/PREFIX/`, or set the coordinators' `grid_prefix`";
+        return Err(refusal(
+            Code::FailedPrecondition,
+            ErrorReason::NoResultStore,
+            message,
+            hint,
+        ));
+    }
+
+    let own_prefix = job_prefix(PUBLISHED, owner, cluster_id, "{job}");
+    Ok(format!("{grid_prefix}{own_prefix}"))
 }
 
 /// Whether a job writes to the grid's place, may read from it, or takes all outputs of a job. Older workers can do none of
