@@ -9,138 +9,182 @@ use crate::core::context::Context;
 
 /// The pools that are named for one kind of reason. A quota stops all sizes with the same long message.
 const NAMED_POOLS: usize = 2;
+const RETRY_ADVICE: &str = "it retries automatically";
 
 /// Adds the pools' actions to the explanation of a job that waits for capacity.
 pub(crate) fn explain(context: &Context, needs: &Needs, explanation: &mut Explanation) {
-    use WaitReason as R;
-    let cpu = R::ResourcesCpu;
-    let memory = R::ResourcesMemory;
-    let gpu = R::ResourcesGpu;
-    let scratch = R::ResourcesScratch;
-    let for_capacity = [
-        R::NoWorkers,
-        R::NoCapacity,
-        cpu,
-        memory,
-        gpu,
-        scratch,
-        R::Constraint,
-        R::WorkerDraining,
-        R::Gang,
-    ];
-    if !explanation
-        .reasons
-        .iter()
-        .any(|one| for_capacity.contains(&one.reason()) || one.workers > 0)
-    {
+    if !explanation.reasons.iter().any(is_lack_of_capacity) {
         return;
     }
+
     let state = context.state();
     let nodes = state.job(explanation.job_id).map_or(0, |job| job.nodes);
-    let is_gang = nodes > 0;
-    let pools: Vec<Pool> = state
-        .pools_for(explanation.job_id)
-        .iter()
-        .filter_map(|name| state.pool(name))
-        .collect();
+    let names = state.pools_for(explanation.job_id);
+    let pools: Vec<Pool> = names.iter().filter_map(|name| state.pool(name)).collect();
+
     // With a pool for each size, a rule of growth is worth one mention, and none while machines are on their way.
-    let mut names_rule = pools.iter().all(|pool| pool.starting == 0);
-    let first = explanation.reasons.len();
+    let mut may_name_rule = pools.iter().all(|pool| pool.starting == 0);
+    let mut pool_reasons = Vec::new();
     for pool in &pools {
-        let name = &pool.name;
-        let boot_s = pool.boot.map_or(0, |boot| boot.seconds);
-        let resting = context
-            .state()
-            .shortages(name)
-            .iter()
-            .filter(|one| is_gang && context.log_ms() < one.until_ms);
-        let (reason, detail, advice) = if pool.starting > 0 {
-            let detail = match needs.delay(pool) {
-                Some(why) => format!(
-                    "pool `{name}` is trying to start {} machines: {why}",
-                    pool.starting
-                ),
-                None => format!(
-                    "pool `{name}` starts {} machines, which takes about {boot_s} s",
-                    pool.starting
-                ),
-            };
-            (R::ScalingUp, detail, String::new())
-        } else if let Some(last) = resting.max_by_key(|one| one.until_ms - one.rest_ms) {
-            let count = last.count;
-            let zone = in_zone(&last.zone);
-            let detail = format!(
-                "pool `{name}` couldn't start {count} machines together{zone}: {}",
-                last.reason
-            );
-            (R::NoCapacity, detail, "it retries automatically".to_owned())
-        } else if let Some(why) = needs.obstacle(pool) {
-            let detail = format!("pool `{name}` can't start a machine now: {why}");
-            (R::NoCapacity, detail, "it retries automatically".to_owned())
-        } else if needs.awaits_policy(pool) {
-            let detail =
-                format!("pool `{name}` waits for its group's scaling policy to start machines");
-            (
-                R::ScalingUp,
-                detail,
-                format!("`millgrid pool show {name}` shows whether its metrics can't be published"),
-            )
-        } else if let Some((detail, advice)) = beyond_shared_limit(pool, &pools, nodes) {
-            (R::PoolAtMax, detail, advice)
-        } else if pool.desired >= pool.max {
-            let detail = format!("pool `{name}` has all of its {} machines", pool.max);
-            (
-                R::PoolAtMax,
-                detail,
-                format!("raise the maximum with `millgrid pool set {name} --max N`"),
-            )
-        } else if !std::mem::take(&mut names_rule) {
-            continue;
-        } else if is_gang {
-            let rule = if pool.metrics {
-                "only if its group has a single zone"
-            } else {
-                "once it has room for all nodes"
-            };
-            let _ = write!(
-                explanation.summary,
-                "; pool `{name}` grows for a multi-node job {rule}"
-            );
-            continue;
-        } else {
-            if let Some(backlog) = pool.backlog.filter(|backlog| backlog.seconds > 0) {
-                let seconds = backlog.seconds;
-                let _ = write!(
-                    explanation.summary,
-                    "; pool `{name}` grows when {seconds} s of work wait for each machine (`--backlog`)"
-                );
+        match reason_of(context, needs, pool, &pools, nodes) {
+            Some(reason) if is_worth_adding(&reason, &pool_reasons) => {
+                explanation.summary.push_str("; ");
+                explanation.summary.push_str(&reason.detail);
+                pool_reasons.push(reason);
             }
-            continue;
-        };
-        let mut alike = explanation.reasons[first..]
-            .iter()
-            .filter(|one| one.reason() == reason);
-        if alike.clone().count() >= NAMED_POOLS || alike.any(|one| one.detail == detail) {
-            continue;
+            None if may_name_rule => {
+                may_name_rule = false;
+                add_growth_rule(&mut explanation.summary, pool, nodes);
+            }
+            Some(_) | None => {}
         }
-        explanation.summary.push_str("; ");
-        explanation.summary.push_str(&detail);
-        explanation.reasons.push(Reason {
-            reason: reason as i32,
-            workers: 0,
-            detail,
-            advice,
-        });
     }
-    if explanation.reasons[first..]
+
+    let is_scaling_up = pool_reasons
         .iter()
-        .any(|one| one.reason() == R::ScalingUp)
+        .any(|one| one.reason() == WaitReason::ScalingUp);
+    if is_scaling_up {
+        clear_misleading_advice(&mut explanation.reasons);
+    }
+    explanation.reasons.extend(pool_reasons);
+}
+
+fn is_lack_of_capacity(reason: &Reason) -> bool {
+    let is_about_capacity = matches!(
+        reason.reason(),
+        WaitReason::NoWorkers
+            | WaitReason::NoCapacity
+            | WaitReason::ResourcesCpu
+            | WaitReason::ResourcesMemory
+            | WaitReason::ResourcesGpu
+            | WaitReason::ResourcesScratch
+            | WaitReason::Constraint
+            | WaitReason::WorkerDraining
+            | WaitReason::Gang
+    );
+
+    is_about_capacity || reason.workers > 0
+}
+
+/// What a pool does for a job, or why it can't grow; `None` if it is free to grow and hasn't begun.
+fn reason_of(
+    context: &Context,
+    needs: &Needs,
+    pool: &Pool,
+    suited: &[Pool],
+    nodes: u32,
+) -> Option<Reason> {
+    let name = &pool.name;
+
+    if pool.starting > 0 {
+        let detail = describe_start(needs, pool);
+        return Some(new_reason(WaitReason::ScalingUp, detail, ""));
+    }
+    if nodes > 0
+        && let Some(detail) = describe_shortage(context, name)
     {
-        // The advice to start a worker or to ask for less would mislead.
-        let lacks = explanation.reasons[..first]
-            .iter_mut()
-            .filter(|one| [R::NoWorkers, R::NoCapacity].contains(&one.reason()));
-        lacks.for_each(|one| one.advice.clear());
+        return Some(new_reason(WaitReason::NoCapacity, detail, RETRY_ADVICE));
+    }
+    if let Some(why) = needs.obstacle(pool) {
+        let detail = format!("pool `{name}` can't start a machine now: {why}");
+        return Some(new_reason(WaitReason::NoCapacity, detail, RETRY_ADVICE));
+    }
+    if needs.awaits_policy(pool) {
+        let detail =
+            format!("pool `{name}` waits for its group's scaling policy to start machines");
+        let advice =
+            format!("`millgrid pool show {name}` shows whether its metrics can't be published");
+        return Some(new_reason(WaitReason::ScalingUp, detail, advice));
+    }
+
+    if let Some((detail, advice)) = beyond_shared_limit(pool, suited, nodes) {
+        return Some(new_reason(WaitReason::PoolAtMax, detail, advice));
+    }
+    if pool.desired >= pool.max {
+        let detail = format!("pool `{name}` has all of its {} machines", pool.max);
+        let advice = format!("raise the maximum with `millgrid pool set {name} --max N`");
+        return Some(new_reason(WaitReason::PoolAtMax, detail, advice));
+    }
+
+    None
+}
+
+fn new_reason(kind: WaitReason, detail: String, advice: impl Into<String>) -> Reason {
+    Reason {
+        reason: kind as i32,
+        workers: 0,
+        detail,
+        advice: advice.into(),
+    }
+}
+
+fn describe_start(needs: &Needs, pool: &Pool) -> String {
+    let name = &pool.name;
+    let count = pool.starting;
+
+    if let Some(why) = needs.delay(pool) {
+        return format!("pool `{name}` is trying to start {count} machines: {why}");
+    }
+
+    let boot_s = pool.boot.map_or(0, |boot| boot.seconds);
+    format!("pool `{name}` starts {count} machines, which takes about {boot_s} s")
+}
+
+/// The latest failure to start machines together, among those after which the pool still pauses.
+fn describe_shortage(context: &Context, name: &str) -> Option<String> {
+    let shortages = context.state().shortages(name).iter();
+    let pausing = shortages.filter(|shortage| context.log_ms() < shortage.until_ms);
+    let latest = pausing.max_by_key(|shortage| shortage.until_ms - shortage.rest_ms)?;
+
+    let count = latest.count;
+    let zone = in_zone(&latest.zone);
+    let why = &latest.reason;
+    Some(format!(
+        "pool `{name}` couldn't start {count} machines together{zone}: {why}"
+    ))
+}
+
+/// Whether a reason is new, and its kind isn't given for enough pools already.
+fn is_worth_adding(reason: &Reason, given: &[Reason]) -> bool {
+    let is_same_kind = |other: &&Reason| other.reason == reason.reason;
+    let named_pools = given.iter().filter(is_same_kind).count();
+    let is_repeat = given
+        .iter()
+        .filter(is_same_kind)
+        .any(|other| other.detail == reason.detail);
+
+    named_pools < NAMED_POOLS && !is_repeat
+}
+
+/// Says when a pool that hasn't begun to grow will do so.
+fn add_growth_rule(summary: &mut String, pool: &Pool, nodes: u32) {
+    let name = &pool.name;
+    let backlog_s = pool.backlog.map_or(0, |backlog| backlog.seconds);
+
+    if nodes > 0 {
+        let rule = if pool.metrics {
+            "only if its group has a single zone"
+        } else {
+            "once it has room for all nodes"
+        };
+        let _ = write!(summary, "; pool `{name}` grows for a multi-node job {rule}");
+    } else if backlog_s > 0 {
+        let _ = write!(
+            summary,
+            "; pool `{name}` grows when {backlog_s} s of work wait for each machine (`--backlog`)"
+        );
+    }
+}
+
+/// While machines are on their way, the advice to start a worker or to ask for less would mislead.
+fn clear_misleading_advice(reasons: &mut [Reason]) {
+    for reason in reasons {
+        if matches!(
+            reason.reason(),
+            WaitReason::NoWorkers | WaitReason::NoCapacity
+        ) {
+            reason.advice.clear();
+        }
     }
 }
 
