@@ -2,22 +2,20 @@
 
 pub(crate) mod context;
 mod dispatch;
+mod entries;
 mod held_calls;
 mod outcomes;
+mod pacing;
+mod parts;
+mod planners;
 mod routes;
+mod waiters;
+mod worker_messages;
 mod write_gate;
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
-use proto::{
-    ErrorReason,
-    internal::{
-        Caller, Entry, MemberReport, Refusal, Tick, call_request::Request, command::Command,
-    },
-    v1::{WorkerMessage, worker_message::Message},
-};
-use scheduler::{Applied, Event, Outcome, Rejection, State};
+use proto::internal::{Caller, Entry, MemberReport, call_request::Request};
+use scheduler::State;
 
 pub use self::routes::{allows, answered_anywhere, roles_of};
 #[cfg(test)]
@@ -25,42 +23,29 @@ pub(crate) use self::routes::{audience_of, permission_for};
 use self::{
     context::{Context, Leadership},
     held_calls::{HeldCalls, IncomingRequest},
-    routes::Parts,
+    pacing::Pacing,
+    parts::Parts,
+    planners::{Planners, PlanningStep},
     write_gate::WriteGate,
 };
 use crate::{
     auth::audit,
     history::History,
     jobs::{
-        answers::AnswerCache,
-        inputs::Inputs,
-        insights,
-        logs::Logs,
-        outbox::Outboxes,
-        progress::Progress,
-        rate_limit::SubmitRateLimiter,
-        streams::{self, Streams},
+        answers::AnswerCache, inputs::Inputs, insights, logs::Logs, outbox::Outboxes,
+        progress::Progress, rate_limit::SubmitRateLimiter, streams::Streams,
     },
-    limits,
     messages::{CallId, Effect, Input, Metrics},
     observer::{Observer, Work},
     pools::Pools,
-    raft::{
-        consistency::ConsistencyChecker, proposals::Waiter, reads::Reader, snapshots::Snapshots,
-    },
+    raft::{consistency::ConsistencyChecker, reads::Reader, snapshots::Snapshots},
     refusal,
     schedules::Schedules,
     settings::Settings,
     summary::GridReading,
     watches::Watches,
     workers::{
-        execs::Execs,
-        grants::{self, InstructionBatch},
-        locality::Caches,
-        planner_guard::PlannerGuard,
-        planning::Planning,
-        reports,
-        sessions::Sessions,
+        execs::Execs, grants::InstructionBatch, planning::Planning, sessions::Sessions,
         specs::Specs,
     },
 };
@@ -84,23 +69,14 @@ pub struct Core {
     schedules: Schedules,
     specs: Specs,
     planning: Planning,
-    /// The guards of the planners of grants and of pools. One goes on while the other is paused.
-    planning_guard: PlannerGuard,
-    pools_guard: PlannerGuard,
+    planners: Planners,
     consistency: ConsistencyChecker,
     history: History,
     outboxes: Outboxes,
     snapshots: Snapshots,
-    tick_in_flight: bool,
-    /// After a dropped proposal, no tick is proposed before this local time.
-    tick_not_before_ms: u64,
-    /// After one of the grid's own commands was dropped for a panic, no entry is proposed before this local time.
-    entries_not_before_ms: u64,
+    pacing: Pacing,
     stored_snapshots: u64,
 }
-
-/// A method of [`Planning`] that proposes grants for the sessions that were heard.
-type PlanningStep = fn(&mut Planning, &mut Context, &BTreeSet<u64>, &Caches);
 
 /// The leader's steps at the end of a batch, in order. Calls that a step ends are removed before the next step.
 const LEADERS_TURNS: &[fn(&mut Core)] = &[
@@ -115,7 +91,7 @@ const LEADERS_TURNS: &[fn(&mut Core)] = &[
     |core| core.execs.tick(&mut core.context),
     Core::plan,
     Core::scale_pools,
-    Core::fire_timers,
+    |core| core.pacing.fire_timers(&mut core.context),
     |core| {
         let allows_writes = core.write_gate.is_open(&core.context);
         core.schedules
@@ -160,15 +136,12 @@ impl Core {
             pools: Pools::default(),
             specs: Specs::default(),
             planning: Planning::default(),
-            planning_guard: PlannerGuard::default(),
-            pools_guard: PlannerGuard::default(),
+            planners: Planners::default(),
             consistency: ConsistencyChecker::default(),
             history: History::default(),
             outboxes: Outboxes::default(),
             snapshots: Snapshots::default(),
-            tick_in_flight: false,
-            tick_not_before_ms: 0,
-            entries_not_before_ms: 0,
+            pacing: Pacing::default(),
             stored_snapshots: 0,
         };
         core.context.check_rules();
@@ -403,220 +376,31 @@ impl Core {
             self.context.emit(Effect::Audit(records));
         }
         self.schedules.applied(entry, &applied);
-        self.announce_events(index, &applied.events);
-        self.note_marks(entry);
+        self.parts().announce_events(index, &applied.events);
+        self.parts().note_marks(entry);
 
-        let rights_changed = self.leads() && has_taken_rights(entry, &applied);
+        let rights_changed = self.leads() && entries::has_taken_rights(entry, &applied);
 
         let is_own_proposal = entry.proposer == self.context.settings().proposer;
         if is_own_proposal {
-            self.tick_in_flight = false;
+            self.pacing.allow_tick();
             self.consistency.landed();
-            self.settle(entry.sequence, applied);
+            self.parts().settle(entry.sequence, applied);
         }
 
         // This comes after `settle`, so that the caller who changed the rights still gets an answer.
         if rights_changed {
-            self.end_calls_with_stale_rights();
-        }
-    }
-
-    /// Passes an entry's events to the history and the watches, and at the leader also to workers and open calls.
-    fn announce_events(&mut self, index: u64, events: &[Event]) {
-        self.history.store_segments(&mut self.context, events);
-        self.watches
-            .note(index, events, self.context.state(), self.context.now_ms());
-
-        if self.leads() {
-            self.notify_workers(index, events);
-            self.logs.wake(events);
-            self.inputs.end(&mut self.context, events);
-            self.progress.forget(self.context.state(), events);
-            self.planning.note_events(self.context.state(), events);
-        }
-    }
-
-    /// Notes the state's digest, for comparison with the other replicas, if the entry has a mark.
-    fn note_marks(&mut self, entry: &Entry) {
-        let mut has_mark = false;
-        let mut wants_whole_digest = false;
-        for command in &entry.commands {
-            if let Some(Command::Mark(mark)) = &command.command {
-                has_mark = true;
-                wants_whole_digest |= mark.whole;
-            }
-        }
-
-        if has_mark {
-            self.consistency
-                .note(self.context.state(), wants_whole_digest);
-        }
-    }
-
-    /// Sends an entry's instructions to workers, and notifies the workers whose sessions it ended.
-    fn notify_workers(&mut self, index: u64, events: &[Event]) {
-        for event in events {
-            match event {
-                Event::SessionOpened { session, .. } => {
-                    self.sessions.began(*session, self.context.now_ms())
-                }
-                Event::SessionEnded {
-                    session, reason, ..
-                } => {
-                    self.sessions
-                        .ended(&mut self.context, *session, &reason.to_string());
-                    self.logs.ask_again(*session);
-                }
-                _ => {}
-            }
-        }
-
-        for (session, batch) in grants::batches(self.context.state(), events) {
-            self.instruct(session, index, &batch);
-        }
-    }
-
-    /// Ends all calls whose callers may have lost rights. The rights are checked again when they retry.
-    fn end_calls_with_stale_rights(&mut self) {
-        for call in self.context.calls().bound() {
-            self.context.finish(call, Err(refusal::rights_changed()));
-        }
-    }
-
-    /// Sends instructions to a session's worker, if it is connected. Otherwise it gets them when it resumes the session.
-    fn instruct(&mut self, session: u64, index: u64, batch: &InstructionBatch) {
-        if let Some((call, sent_specs)) = self.sessions.attachment(session) {
-            batch.send(&mut self.context, &mut self.specs, call, sent_specs, index);
-        }
-    }
-
-    /// Answers the waiters of this entry, and fails the waiters of earlier proposals, which were lost.
-    fn settle(&mut self, sequence: u64, applied: Applied) {
-        let (waiters, lost) = self.context.settle(sequence);
-        for waiter in lost {
-            self.abandon(waiter, refusal::leader_changed());
-        }
-        for (waiter, outcome) in waiters.into_iter().zip(applied.outcomes) {
-            match outcome {
-                Err(rejection) if rejection.is_of_panic() => self.panicked(waiter, rejection),
-                outcome => self.decided(waiter, outcome),
-            }
-        }
-    }
-
-    /// Fails the waiter of a command that was dropped because it panics. Workers and the leader itself will repeat theirs,
-    /// so the next entry waits.
-    fn panicked(&mut self, waiter: Waiter, rejection: Rejection) {
-        let is_of_user = matches!(
-            waiter,
-            Waiter::Write(_)
-                | Waiter::Jobs(_)
-                | Waiter::Removal(_)
-                | Waiter::Exec(_)
-                | Waiter::Stream { .. }
-        );
-        if is_of_user {
-            return self.abandon(waiter, rejection.into());
-        }
-
-        self.entries_not_before_ms = self.context.now_ms() + limits::PANIC_PAUSE_MS;
-        self.abandon(waiter, refusal::leader_changed());
-    }
-
-    /// Passes an applied command's outcome to its waiter.
-    fn decided(&mut self, waiter: Waiter, outcome: Result<Outcome, Rejection>) {
-        match waiter {
-            Waiter::Nobody | Waiter::Expiry(_) | Waiter::Reclaim(_) => {}
-            Waiter::Plan => self.planning.settled(),
-            Waiter::Timetable(id) => self.schedules.settled(id),
-            Waiter::Upkeep => self.history.upkeep_ended(self.context.now_ms(), false),
-            Waiter::Exec(call) => match outcome {
-                Ok(_) => self.execs.send(&mut self.context, call),
-                Err(rejection) => self.context.finish(call, Err(rejection.into())),
-            },
-            Waiter::OpenSession(call) => self.sessions.opened(&mut self.context, call, outcome),
-            Waiter::Resume(call) => self.resume_session(call),
-            Waiter::Report { call, answers } => {
-                reports::decided(&mut self.context, &mut self.answers, call, answers, outcome);
-            }
-            Waiter::Stream { call, closing } => {
-                streams::decided(&mut self.context, call, closing, outcome)
-            }
-            Waiter::Renewal {
-                call,
-                session,
-                nonce,
-            } => {
-                self.sessions
-                    .silence_cleared(&mut self.context, call, session, nonce);
-            }
-            Waiter::Write(call)
-            | Waiter::Jobs(call)
-            | Waiter::Removal(call)
-            | Waiter::Mark(call) => self.write_decided(call, waiter, outcome),
-        }
-    }
-
-    /// Attaches a worker that has reconnected, and sends it the instructions that it has missed.
-    fn resume_session(&mut self, call: CallId) {
-        let Some(resume) = self.sessions.resumed(&mut self.context, call) else {
-            return;
-        };
-        self.logs.ask_again(resume.session);
-
-        let state = self.context.state();
-        self.planning.session_resumed(state, resume.session);
-
-        let batch = InstructionBatch::for_resumed_session(state, &resume);
-        let index = state.applied_index();
-        self.instruct(resume.session, index, &batch);
-    }
-
-    /// Answers a unary call with the outcome of its command.
-    fn write_decided(&mut self, call: CallId, waiter: Waiter, outcome: Result<Outcome, Rejection>) {
-        match outcome {
-            Ok(Outcome::Schedule(outcome)) if matches!(waiter, Waiter::Write(_)) => {
-                self.schedules
-                    .handlers()
-                    .answer_write(&mut self.context, call, &outcome);
-            }
-            Ok(outcome) => self.parts().answer_write(call, waiter, outcome),
-            // The submit's parts were lost in a change of leader: the client sends the whole submit again.
-            Err(rejection) if rejection.reason == ErrorReason::PartNotFound => {
-                self.context.finish(call, Err(refusal::leader_changed()));
-            }
-            Err(rejection) => self.context.finish(call, Err(rejection.into())),
-        }
-    }
-
-    /// Fails the waiter of a command that was dropped, or whose outcome is unknown here.
-    fn abandon(&mut self, waiter: Waiter, why: Refusal) {
-        match waiter {
-            Waiter::Nobody | Waiter::Renewal { .. } => {}
-            Waiter::Expiry(session) => self.sessions.expiry_lost(session),
-            Waiter::Reclaim(session) => self.sessions.reclaim_lost(session),
-            Waiter::Timetable(id) => self.schedules.settled(id),
-            Waiter::Plan => self.planning.dropped(self.context.now_ms()),
-            Waiter::Upkeep => self.history.upkeep_ended(self.context.now_ms(), true),
-            Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call)
-            | Waiter::Exec(call)
-            | Waiter::OpenSession(call)
-            | Waiter::Resume(call)
-            // The worker comes back and is told from where to send again.
-            | Waiter::Report { call, .. }
-            // The client reconnects too, and resends its unanswered jobs.
-            | Waiter::Stream { call, .. } => self.context.finish(call, Err(why)),
+            self.parts().end_calls_with_stale_rights();
         }
     }
 
     /// Handles a proposed entry that will never be committed.
     fn dropped(&mut self, sequence: u64) {
-        self.tick_in_flight = false;
+        self.pacing.dropped(self.context.now_ms());
         self.consistency.landed();
-        self.tick_not_before_ms = self.context.now_ms() + limits::DROPPED_PAUSE_MS;
 
         for waiter in self.context.dropped(sequence) {
-            self.abandon(waiter, refusal::leader_changed());
+            self.parts().abandon(waiter, refusal::leader_changed());
         }
     }
 
@@ -660,7 +444,7 @@ impl Core {
         );
         self.planning.reset();
         self.pools.start_leading(term);
-        self.tick_in_flight = false;
+        self.pacing.allow_tick();
         self.consistency.start_leading();
         self.history.start_leading();
 
@@ -678,7 +462,7 @@ impl Core {
     /// Ends leadership. Pending proposals may still be committed, but their waiters won't learn the outcome.
     fn resign(&mut self) {
         for waiter in self.context.resign() {
-            self.abandon(waiter, refusal::leader_changed());
+            self.parts().abandon(waiter, refusal::leader_changed());
         }
         self.context.abandon_reads();
         self.held_calls.resign(&mut self.context);
@@ -742,7 +526,7 @@ impl Core {
                     self.parts().arrived_at_leader(call, caller, request);
                 }
             }
-            IncomingRequest::Worker(message) => self.worker_message(call, message),
+            IncomingRequest::Worker(message) => self.parts().worker_message(call, message),
             IncomingRequest::Stream(message) => self.streams.message(
                 &mut self.context,
                 &self.consistency,
@@ -753,66 +537,26 @@ impl Core {
         }
     }
 
-    /// Lends the parts that calls need to the routing table.
+    /// Lends the parts to the modules that handle calls, entries and outcomes.
     fn parts(&mut self) -> Parts<'_> {
-        let Self {
-            context,
-            specs,
-            sessions,
-            history,
-            consistency,
-            inputs,
-            execs,
-            logs,
-            watches,
-            streams,
-            rate_limiter,
-            pools,
-            progress,
-            schedules,
-            ..
-        } = self;
         Parts {
-            context,
-            specs,
-            sessions,
-            history,
-            consistency,
-            inputs,
-            execs,
-            logs,
-            watches,
-            streams,
-            rate_limiter,
-            pools,
-            progress,
-            schedules,
-        }
-    }
-
-    /// A worker's message goes to the part of the core that it is for.
-    fn worker_message(&mut self, call: CallId, message: WorkerMessage) {
-        let Self {
-            context,
-            sessions,
-            history,
-            specs,
-            ..
-        } = self;
-
-        match (sessions.session_of(call), message.message) {
-            (Some(session), Some(Message::LogData(data))) => {
-                self.logs.data(context, history, session, data)
-            }
-            (Some(session), Some(Message::WantInput(want))) => {
-                self.inputs.want(context, specs, sessions, session, want)
-            }
-            (Some(_), Some(Message::Exec(answer))) => self.execs.answered(context, call, answer),
-            (session, Some(Message::Report(mut report))) => {
-                self.inputs.take_counts(context, session, &mut report);
-                sessions.message(context, call, Some(Message::Report(report)));
-            }
-            (_, message) => sessions.message(context, call, message),
+            context: &mut self.context,
+            specs: &mut self.specs,
+            sessions: &mut self.sessions,
+            history: &mut self.history,
+            consistency: &mut self.consistency,
+            inputs: &mut self.inputs,
+            execs: &mut self.execs,
+            logs: &mut self.logs,
+            watches: &mut self.watches,
+            streams: &mut self.streams,
+            rate_limiter: &mut self.rate_limiter,
+            pools: &mut self.pools,
+            progress: &mut self.progress,
+            schedules: &mut self.schedules,
+            answers: &mut self.answers,
+            planning: &mut self.planning,
+            pacing: &mut self.pacing,
         }
     }
 
@@ -843,78 +587,36 @@ impl Core {
         // Hints are part of no entry.
         let no_index = 0;
         for (session, changes) in self.planning.take_hint_changes(&self.context) {
-            self.instruct(session, no_index, &InstructionBatch::of_hints(changes));
+            self.parts()
+                .instruct(session, no_index, &InstructionBatch::of_hints(changes));
         }
 
-        self.guard_planning(Planning::plan);
+        self.plan_grants(Planning::plan);
     }
 
-    /// Runs a step of the planner of grants, and handles its panic.
-    fn guard_planning(&mut self, step: PlanningStep) {
-        let heard = self.sessions.heard();
-        let caches = self.sessions.caches();
-
-        let result = self.planning_guard.run(&mut self.context, |context| {
-            step(&mut self.planning, context, heard, caches)
-        });
-        let Err(panic) = result else {
-            return;
-        };
-
-        let rehearsal = |state: &State| drop(self.planning.next_plan(state, heard, caches));
-        self.planning_guard
-            .cancel_faulty_jobs(&mut self.context, panic, rehearsal);
-    }
-
-    /// Evaluates the pools. After a panic their soft state may be half changed, so it begins again as at a new leader.
     fn scale_pools(&mut self) {
-        let heard = self.sessions.heard();
-        let has_granted = self.planning.has_just_granted();
-
-        let result = self.pools_guard.run(&mut self.context, |context| {
-            self.pools.tick(context, heard, has_granted)
-        });
-        let Err(panic) = result else {
-            return;
-        };
-        if let Leadership::Leading { term, .. } = self.context.leadership() {
-            self.pools.start_leading(term);
-        }
-
-        let settings = self.context.settings().clone();
-        let now_ms = self.context.now_ms();
-        let wall_ms = self.context.wall_ms();
-        let rehearsal = |state: &State| {
-            let mut context = Context::new(settings.clone(), state.applied_index(), state.clone());
-            context.set_time(now_ms, wall_ms);
-            Pools::default().tick(&mut context, heard, false);
-        };
-        self.pools_guard
-            .cancel_faulty_jobs(&mut self.context, panic, rehearsal);
+        self.planners.scale_pools(
+            &mut self.context,
+            &self.sessions,
+            &self.planning,
+            &mut self.pools,
+        );
     }
 
-    /// Proposes a `Tick` when a timer has expired or spending must be metered. It proposes no further one until an
-    /// entry of its own is applied or dropped.
-    fn fire_timers(&mut self) {
-        let is_paused = self.context.now_ms() < self.tick_not_before_ms;
-        if self.tick_in_flight || is_paused || !self.context.is_tick_due() {
-            return;
-        }
-
-        self.tick_in_flight = true;
-        self.context
-            .propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
+    fn plan_grants(&mut self, step: PlanningStep) {
+        self.planners
+            .plan_grants(&mut self.context, &self.sessions, &mut self.planning, step);
     }
 
     /// Turns the waiting commands into entries, and refuses those that are too large for one.
     fn propose(&mut self) {
-        self.guard_planning(Planning::plan_with_submits);
+        self.plan_grants(Planning::plan_with_submits);
 
         for (waiter, refused) in self.context.take_refused() {
-            self.abandon(waiter, refused);
+            self.parts().abandon(waiter, refused);
         }
 
-        if self.context.now_ms() >= self.entries_not_before_ms {
+        if self.pacing.allows_entries(self.context.now_ms()) {
             self.context.propose_entries();
         }
     }
@@ -938,24 +640,5 @@ impl Core {
             self.streams.remove(call);
             self.history.remove(call);
         }
-    }
-}
-
-/// Whether an accepted command of this entry may have reduced a caller's rights.
-fn has_taken_rights(entry: &Entry, applied: &Applied) -> bool {
-    entry
-        .commands
-        .iter()
-        .zip(&applied.outcomes)
-        .any(|(command, outcome)| outcome.is_ok() && takes_rights(command))
-}
-
-/// Whether this command can reduce a caller's rights.
-fn takes_rights(command: &proto::internal::Command) -> bool {
-    match &command.command {
-        Some(Command::SetRole(set)) => set.revoked,
-        Some(Command::SetRevocation(set)) => !set.lifted,
-        Some(Command::RevokeToken(_)) => true,
-        _ => false,
     }
 }

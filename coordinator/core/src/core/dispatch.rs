@@ -10,7 +10,8 @@ use scheduler::{Feature, Outcome, State};
 
 use super::{
     held_calls, outcomes,
-    routes::{Kind, Parts, allows, answered_anywhere, call_name, kind_of, permission_for},
+    parts::Parts,
+    routes::{Kind, allows, answered_anywhere, call_name, kind_of, permission_for},
 };
 use crate::{
     auth::{

@@ -7,7 +7,7 @@ use proto::{
     v1::{self, Role},
 };
 
-use super::context::Context;
+use super::{context::Context, parts::Parts};
 use crate::{
     auth::{
         access, audit,
@@ -15,19 +15,16 @@ use crate::{
         folders,
     },
     calls::CallOrigin,
-    history::{self, History},
+    history,
     jobs::{
-        admission::Intake, archives, definitions, inputs::Inputs, insights, inspect, logs::Logs,
-        operations, out_of_date, outputs, progress::Progress, queries,
-        rate_limit::SubmitRateLimiter, requests, results, revisions, spending, streams::Streams,
+        admission::Intake, archives, definitions, insights, inspect, operations, out_of_date,
+        outputs, queries, requests, results, revisions, spending,
     },
     messages::CallId,
-    pools::Pools,
-    raft::{consistency::ConsistencyChecker, proposals::Waiter},
+    raft::proposals::Waiter,
     refusal::{self, Code},
-    schedules::{self, Schedules},
-    watches::{self, Watches},
-    workers::{execs::Execs, sessions::Sessions, specs::Specs, worker_calls},
+    schedules, watches,
+    workers::worker_calls,
 };
 
 /// The callers that may make a call. Among clients the call's [`Permission`] decides; a test holds every permission to its
@@ -66,24 +63,6 @@ impl Audience {
             _ => &[Role::Client],
         }
     }
-}
-
-/// The arguments of every handler: the parts of the core, lent for one call.
-pub(super) struct Parts<'a> {
-    pub context: &'a mut Context,
-    pub specs: &'a mut Specs,
-    pub sessions: &'a mut Sessions,
-    pub history: &'a mut History,
-    pub consistency: &'a mut ConsistencyChecker,
-    pub inputs: &'a mut Inputs,
-    pub execs: &'a mut Execs,
-    pub logs: &'a mut Logs,
-    pub watches: &'a mut Watches,
-    pub streams: &'a mut Streams,
-    pub rate_limiter: &'a mut SubmitRateLimiter,
-    pub pools: &'a mut Pools,
-    pub progress: &'a mut Progress,
-    pub schedules: &'a mut Schedules,
 }
 
 /// The kind of a call, which decides when and by which coordinator it is handled.
