@@ -38,7 +38,7 @@ pub struct Args {
     #[arg(short = 'n', long, env = "MILLGRID_SUBMIT_NO_STDIN", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Job")]
     no_stdin: bool,
     /// Run the command on a terminal, as in `--tty -- bash` or for a debugger; the job isn't logged or retried, and ends with the terminal
-    #[arg(long, help_heading = "Job")]
+    #[arg(long, env = "MILLGRID_SUBMIT_TTY", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Job")]
     tty: bool,
     /// Idempotency key: submitting again with the same ID returns the same job
     #[arg(long, value_name = "ID", help_heading = "Job")]
