@@ -13,7 +13,7 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
     io::{self, BufReader, Read, Seek, SeekFrom},
     ops::Range,
-    os::fd::AsRawFd,
+    os::fd::{AsRawFd, OwnedFd},
     os::unix::{
         ffi::OsStrExt,
         fs::{MetadataExt, PermissionsExt},
@@ -86,8 +86,7 @@ pub(super) struct Snapshot {
     root: PathBuf,
     /// The entries still to be read, last first.
     entries: Vec<(Entry, Option<File>)>,
-    /// The data extents of sparse files, by path.
-    extents: HashMap<String, Vec<Range<u64>>>,
+    extents: Extents,
     /// The file whose content comes next.
     reading: Option<FileReader>,
     /// The archive has no more bytes than this.
@@ -95,6 +94,9 @@ pub(super) struct Snapshot {
     /// A hash, equal for two snapshots of a folder that hasn't changed; absent when it changed too recently to tell.
     pub fingerprint: Option<u64>,
 }
+
+/// The data extents of sparse files, by path.
+type Extents = HashMap<String, Vec<Range<u64>>>;
 
 struct FileReader {
     file: File,
@@ -146,61 +148,30 @@ impl Snapshot {
         if files::directory(root).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(None);
         }
-        let settled = SystemTime::UNIX_EPOCH
-            .elapsed()
-            .unwrap_or_default()
-            .saturating_sub(SETTLED);
+
+        let settled_before = settled_before();
         let entries = scan(root)?;
-        let mut extents = HashMap::new();
-        let mut budget = MAX_EXTENTS;
-        for Entry { path, version, .. } in entries
-            .iter()
-            .filter(|entry| entry.version.size >= SPARSE_BYTES)
-        {
-            let data = sparse::extents(&files::open(&root.join(path))?, version.size, &mut budget)?;
-            if sparse::length(&data) < version.size {
-                extents.insert(path.clone(), data);
-            }
-        }
-        // Each entry has a header, perhaps two more with long names, and padding behind each.
-        let overhead =
-            (entries.len() * 6 + (MAX_EXTENTS - budget) + 2) as u64 * BLOCK + MAX_NAME_BYTES as u64;
-        let stored = |entry: &Entry| {
-            extents
-                .get(&entry.path)
-                .map_or(entry.version.size, |data| sparse::length(data))
-        };
-        let most_bytes = entries
-            .iter()
-            .map(stored)
-            .fold(overhead, u64::saturating_add);
+
+        let mut extents_left = MAX_EXTENTS;
+        let extents = find_extents(root, &entries, &mut extents_left)?;
+        let most_bytes = size_bound(&entries, &extents, MAX_EXTENTS - extents_left);
         if most_bytes > MAX_BYTES {
             return Err(ArchiveError::TooLarge);
         }
-        let open = |(rank, entry): (usize, &Entry)| {
-            (rank < MAX_OPEN_FILES && entry.kind == Kind::File)
-                .then(|| files::open(&root.join(&entry.path)))
-                .transpose()
-        };
-        let held = entries
-            .iter()
-            .enumerate()
-            .map(open)
-            .collect::<io::Result<Vec<_>>>()?;
+
+        let held = open_largest(root, &entries)?;
         if scan(root)? != entries {
             return Err(ArchiveError::Changed);
         }
-        let mut hasher = DefaultHasher::new();
-        entries.hash(&mut hasher);
-        let settled = (settled.as_secs() as i64, i64::from(settled.subsec_nanos()));
-        let fingerprint = entries
-            .iter()
-            .all(|entry| entry.changed < settled)
-            .then(|| hasher.finish());
-        let entries: Vec<_> = entries.into_iter().zip(held).collect();
-        Ok((!entries.is_empty()).then(|| Self {
+        if entries.is_empty() {
+            return Ok(None);
+        }
+
+        let is_settled = entries.iter().all(|entry| entry.changed < settled_before);
+        let fingerprint = is_settled.then(|| fingerprint_of(&entries));
+        Ok(Some(Self {
             root: root.to_owned(),
-            entries,
+            entries: entries.into_iter().zip(held).collect(),
             extents,
             reading: None,
             most_bytes,
@@ -216,58 +187,106 @@ impl Snapshot {
     /// The next `length` bytes of the archive, or a few headers more; fewer at its end.
     pub fn read_part(&mut self, length: u64) -> Result<Vec<u8>, ArchiveError> {
         let mut part = Vec::with_capacity((length + 16 * BLOCK) as usize);
+
         while (part.len() as u64) < length && !self.is_read() {
-            if let Some(FileReader {
-                file,
-                version,
-                left,
-            }) = &mut self.reading
-            {
-                let range = left.pop_front().unwrap_or_default();
-                let wanted = (range.end - range.start).min(length - part.len() as u64);
-                file.seek(SeekFrom::Start(range.start))?;
-                let count = file.by_ref().take(wanted).read_to_end(&mut part)?;
-                if count as u64 != wanted || Version::of(&file.metadata()?) != *version {
-                    return Err(ArchiveError::Changed);
-                }
-                if range.start + wanted < range.end {
-                    left.push_front(range.start + wanted..range.end);
-                } else if !range.is_empty() {
-                    // Only a file's last range can end inside a block.
-                    part.resize(
-                        part.len() + (range.end.next_multiple_of(BLOCK) - range.end) as usize,
-                        0,
-                    );
-                }
-                if left.is_empty() {
+            if let Some(reader) = &mut self.reading {
+                reader.read_range(&mut part, length)?;
+                if reader.left.is_empty() {
                     self.reading = None;
                 }
             } else if let Some((entry, held)) = self.entries.pop() {
-                let extents = self.extents.remove(&entry.path);
-                part.extend(entry.header(extents.as_deref())?);
-                if entry.kind == Kind::File {
-                    let file =
-                        held.map_or_else(|| files::open(&self.root.join(&entry.path)), Ok)?;
-                    let left = extents.map_or_else(
-                        || std::iter::once(0..entry.version.size).collect(),
-                        VecDeque::from,
-                    );
-                    self.reading = Some(FileReader {
-                        file,
-                        version: entry.version,
-                        left,
-                    });
-                }
+                self.begin_entry(&entry, held, &mut part)?;
             }
         }
+
+        // Two empty blocks end a tar archive.
         if self.is_read() {
             part.extend([0; 2 * BLOCK as usize]);
         }
         Ok(part)
     }
+
+    /// Appends an entry's headers to `part`. If the entry is a file, its content is read next.
+    fn begin_entry(
+        &mut self,
+        entry: &Entry,
+        held: Option<File>,
+        part: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        let extents = self.extents.remove(&entry.path);
+        part.extend(entry.header(extents.as_deref())?);
+        if entry.kind != Kind::File {
+            return Ok(());
+        }
+
+        let file = match held {
+            Some(file) => file,
+            None => files::open(&self.root.join(&entry.path))?,
+        };
+        let left = match extents {
+            Some(extents) => VecDeque::from(extents),
+            None => std::iter::once(0..entry.version.size).collect(),
+        };
+        self.reading = Some(FileReader {
+            file,
+            version: entry.version,
+            left,
+        });
+        Ok(())
+    }
+}
+
+impl FileReader {
+    /// Appends the file's next range to `part`, or as much of it as keeps `part` within `length` bytes.
+    fn read_range(&mut self, part: &mut Vec<u8>, length: u64) -> Result<(), ArchiveError> {
+        let range = self.left.pop_front().unwrap_or_default();
+        let room = length - part.len() as u64;
+        let wanted = room.min(range.end - range.start);
+
+        self.file.seek(SeekFrom::Start(range.start))?;
+        let count = self.file.by_ref().take(wanted).read_to_end(part)?;
+        if count as u64 != wanted || Version::of(&self.file.metadata()?) != self.version {
+            return Err(ArchiveError::Changed);
+        }
+
+        let rest = range.start + wanted..range.end;
+        if !rest.is_empty() {
+            self.left.push_front(rest);
+        } else if !range.is_empty() {
+            // Only a file's last range can end inside a block.
+            let padding = range.end.next_multiple_of(BLOCK) - range.end;
+            part.resize(part.len() + padding as usize, 0);
+        }
+        Ok(())
+    }
 }
 
 impl Entry {
+    /// Examines the entry `name` of a folder; `None` for a pipe, a socket or a device.
+    fn examine(folder: &OwnedFd, name: &str, path: String) -> io::Result<Option<Self>> {
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let handle = File::from(openat(folder, name, flags, Mode::empty())?);
+        let metadata = handle.metadata()?;
+
+        let kind = if metadata.is_dir() {
+            Kind::Folder
+        } else if metadata.is_symlink() {
+            let target = readlinkat(&handle, "", Vec::new())?;
+            Kind::Link(OsStr::from_bytes(target.as_bytes()).into())
+        } else if metadata.is_file() {
+            Kind::File
+        } else {
+            return Ok(None);
+        };
+
+        Ok(Some(Self {
+            path,
+            kind,
+            version: Version::of(&metadata),
+            changed: (metadata.ctime(), metadata.ctime_nsec()),
+        }))
+    }
+
     /// The tar headers in front of the entry's content; `extents` are those of a file with holes.
     fn header(&self, extents: Option<&[Range<u64>]>) -> io::Result<Vec<u8>> {
         let mut header = Header::new_gnu();
@@ -291,114 +310,184 @@ impl Entry {
     }
 }
 
+/// The time, as in [`Entry::changed`], before which a file must have changed for its next change to be noticed.
+fn settled_before() -> (i64, i64) {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let time = now.saturating_sub(SETTLED);
+    (time.as_secs() as i64, i64::from(time.subsec_nanos()))
+}
+
 /// All entries below a folder, largest first. They are read from the end: small files change most often.
 fn scan(root: &Path) -> Result<Vec<Entry>, ArchiveError> {
     let mut entries = Vec::new();
     let mut folders = vec![String::new()];
     let mut seen = 0;
     let mut name_bytes = 0;
+
     while let Some(prefix) = folders.pop() {
         let folder = files::directory(&root.join(&prefix))?;
         for listed in Dir::read_from(&folder)? {
             let listed = listed?;
-            let name = listed
-                .file_name()
-                .to_str()
-                .map_err(|_| ArchiveError::Name)?;
+            let Ok(name) = listed.file_name().to_str() else {
+                return Err(ArchiveError::Name);
+            };
             if matches!(name, "." | "..") {
                 continue;
             }
+
             let path = format!("{prefix}{name}");
             if path.len() > MAX_PATH_BYTES {
                 return Err(ArchiveError::Name);
             }
+
             seen += 1;
             name_bytes += path.len();
             if seen > MAX_ENTRIES || name_bytes > MAX_NAME_BYTES {
                 return Err(ArchiveError::TooLarge);
             }
-            let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let handle = File::from(openat(&folder, name, flags, Mode::empty())?);
-            let found = handle.metadata()?;
-            let kind = if found.is_dir() {
-                folders.push(format!("{path}/"));
-                Kind::Folder
-            } else if found.is_symlink() {
-                let target = readlinkat(&handle, "", Vec::new())?;
-                name_bytes += target.as_bytes().len();
-                Kind::Link(OsStr::from_bytes(target.as_bytes()).into())
-            } else if found.is_file() {
-                Kind::File
-            } else {
+
+            let Some(entry) = Entry::examine(&folder, name, path)? else {
                 continue;
             };
-            let changed = (found.ctime(), found.ctime_nsec());
-            entries.push(Entry {
-                path,
-                kind,
-                version: Version::of(&found),
-                changed,
-            });
+            match &entry.kind {
+                Kind::Folder => folders.push(format!("{}/", entry.path)),
+                Kind::Link(target) => name_bytes += target.as_os_str().len(),
+                Kind::File => {}
+            }
+            entries.push(entry);
         }
     }
+
     entries.sort_by(|one, other| {
         (other.version.size, &other.path).cmp(&(one.version.size, &one.path))
     });
     Ok(entries)
 }
 
+/// Searches the large files for holes. Each extent found is taken from `budget`.
+fn find_extents(root: &Path, entries: &[Entry], budget: &mut usize) -> io::Result<Extents> {
+    let mut extents = Extents::new();
+    for entry in entries {
+        let size = entry.version.size;
+        if size < SPARSE_BYTES {
+            continue;
+        }
+
+        let file = files::open(&root.join(&entry.path))?;
+        let data = sparse::extents(&file, size, budget)?;
+        let has_holes = sparse::length(&data) < size;
+        if has_holes {
+            extents.insert(entry.path.clone(), data);
+        }
+    }
+    Ok(extents)
+}
+
+/// The most bytes that an archive of these entries can have.
+fn size_bound(entries: &[Entry], extents: &Extents, extent_count: usize) -> u64 {
+    // Each entry has a header, perhaps two more with long names, and padding behind each.
+    let overhead_blocks = entries.len() * 6 + extent_count + 2;
+    let mut bytes = overhead_blocks as u64 * BLOCK + MAX_NAME_BYTES as u64;
+
+    for entry in entries {
+        let content_bytes = match extents.get(&entry.path) {
+            Some(data) => sparse::length(data),
+            None => entry.version.size,
+        };
+        bytes = bytes.saturating_add(content_bytes);
+    }
+    bytes
+}
+
+/// For each entry, its open file if it is among the [`MAX_OPEN_FILES`] largest.
+fn open_largest(root: &Path, entries: &[Entry]) -> io::Result<Vec<Option<File>>> {
+    let mut held = Vec::with_capacity(entries.len());
+    for (rank, entry) in entries.iter().enumerate() {
+        if rank < MAX_OPEN_FILES && entry.kind == Kind::File {
+            held.push(Some(files::open(&root.join(&entry.path))?));
+        } else {
+            held.push(None);
+        }
+    }
+    Ok(held)
+}
+
+fn fingerprint_of(entries: &[Entry]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    entries.hash(&mut hasher);
+    hasher.finish()
+}
+
 /// Unpacks an archive into an empty folder. Whoever wrote the archive, nothing is made outside that folder, and nothing but
 /// files, folders and links, without set-id bits.
 pub(super) fn unpack(archive: impl Read, root: &Path) -> io::Result<()> {
-    let foreign = || {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the archive has an entry that is not allowed in a checkpoint",
-        )
-    };
     let mut archive = tar::Archive::new(BufReader::with_capacity(256 << 10, archive));
     archive.set_overwrite(false);
+
     for (count, entry) in archive.entries()?.enumerate() {
         let mut entry = entry?;
-        let path = String::from_utf8(entry.path_bytes().into_owned()).map_err(|_| foreign())?;
-        let parts = parts(&path)
-            .filter(|_| count < MAX_ENTRIES && path.len() <= MAX_PATH_BYTES)
-            .ok_or_else(foreign)?;
-        let (name, above) = parts.split_last().ok_or_else(foreign)?;
-        match entry.header().entry_type() {
-            EntryType::Directory => drop(files::folders(root, &parts)?),
-            EntryType::Symlink => {
-                symlinkat(
-                    &*entry.link_name()?.ok_or_else(foreign)?,
-                    files::folders(root, above)?,
-                    *name,
-                )?;
-            }
-            EntryType::Regular => {
-                let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-                let mut file = File::from(openat(
-                    files::folders(root, above)?,
-                    *name,
-                    flags,
-                    Mode::RUSR,
-                )?);
-                if io::copy(&mut entry, &mut file)? != entry.size() {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
-                file.set_permissions(Permissions::from_mode(entry.header().mode()? & 0o777))?;
-                let modified = SystemTime::UNIX_EPOCH
-                    .checked_add(Duration::from_secs(entry.header().mtime()?));
-                file.set_modified(modified.ok_or_else(foreign)?)?;
-            }
-            EntryType::GNUSparse => {
-                // Only `unpack` skips the holes. It makes a new file or fails, and drops set-id bits.
-                let folder = files::folders(root, above)?;
-                entry.unpack(format!("/proc/self/fd/{}/{name}", folder.as_raw_fd()))?;
-            }
-            _ => return Err(foreign()),
+        let path = String::from_utf8(entry.path_bytes().into_owned()).map_err(|_| not_allowed())?;
+        if count >= MAX_ENTRIES || path.len() > MAX_PATH_BYTES {
+            return Err(not_allowed());
         }
+
+        unpack_entry(&mut entry, root, &path)?;
     }
     Ok(())
+}
+
+fn unpack_entry(entry: &mut tar::Entry<'_, impl Read>, root: &Path, path: &str) -> io::Result<()> {
+    let parts = parts(path).ok_or_else(not_allowed)?;
+    let (name, above) = parts.split_last().ok_or_else(not_allowed)?;
+
+    match entry.header().entry_type() {
+        EntryType::Directory => drop(files::folders(root, &parts)?),
+        EntryType::Symlink => {
+            let target = entry.link_name()?.ok_or_else(not_allowed)?;
+            let folder = files::folders(root, above)?;
+            symlinkat(&*target, folder, *name)?;
+        }
+        EntryType::Regular => {
+            let folder = files::folders(root, above)?;
+            unpack_file(entry, folder, name)?;
+        }
+        EntryType::GNUSparse => {
+            // Only `unpack` skips the holes. It makes a new file or fails, and drops set-id bits.
+            let folder = files::folders(root, above)?;
+            entry.unpack(format!("/proc/self/fd/{}/{name}", folder.as_raw_fd()))?;
+        }
+        _ => return Err(not_allowed()),
+    }
+    Ok(())
+}
+
+/// Creates a regular file with the entry's content, permissions and modification time.
+fn unpack_file(
+    entry: &mut tar::Entry<'_, impl Read>,
+    folder: OwnedFd,
+    name: &str,
+) -> io::Result<()> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let mut file = File::from(openat(folder, name, flags, Mode::RUSR)?);
+
+    let copied = io::copy(&mut *entry, &mut file)?;
+    if copied != entry.size() {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+
+    let mode = entry.header().mode()? & 0o777;
+    file.set_permissions(Permissions::from_mode(mode))?;
+
+    let since_epoch = Duration::from_secs(entry.header().mtime()?);
+    let modified = SystemTime::UNIX_EPOCH.checked_add(since_epoch);
+    file.set_modified(modified.ok_or_else(not_allowed)?)
+}
+
+fn not_allowed() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "the archive has an entry that is not allowed in a checkpoint",
+    )
 }
 
 #[cfg(test)]

@@ -52,6 +52,38 @@ struct Ledger {
 }
 
 impl Ledger {
+    /// Records the complete objects in `directory`, and deletes its other files.
+    fn recover(directory: &Path, same_boot: bool) -> io::Result<Self> {
+        let mut ledger = Self::default();
+        for file in fs::read_dir(directory)? {
+            let file = file?;
+            let metadata = file.metadata()?;
+            if metadata.is_dir() {
+                // Only a task can have made a folder here, and it does no harm.
+                continue;
+            }
+
+            let file_name = file.file_name().into_string().unwrap_or_default();
+            let is_synced = file_name.ends_with(SYNCED);
+            let name = file_name.strip_suffix(SYNCED).unwrap_or(&file_name);
+
+            let is_object = metadata.is_file() && !name.is_empty();
+            let is_whole = (same_boot || is_synced) && !name.ends_with(PARTIAL);
+            // An agent of an older release may have fetched a synced object again.
+            let is_duplicate = ledger.files.contains_key(name);
+            if !is_object || !is_whole || is_duplicate {
+                fs::remove_file(file.path())?;
+                continue;
+            }
+
+            ledger.insert(name, metadata.len(), metadata.accessed()?);
+            if is_synced {
+                ledger.synced.insert(name.to_owned());
+            }
+        }
+        Ok(ledger)
+    }
+
     fn insert(&mut self, name: &str, size: u64, used: SystemTime) {
         self.remove(name);
         self.files.insert(name.to_owned(), (size, used));
@@ -83,42 +115,23 @@ impl Cache {
         let mark = directory.join("boot");
         let boot = fs::read(BOOT_ID).unwrap_or_default();
         let same_boot = files::read(&mark).is_ok_and(|marked| marked == boot);
-        let list = directory.join(LARGE_INPUTS);
-        let directory = directory.join("objects");
-        fs::create_dir_all(&directory)?;
-        let mut ledger = Ledger::default();
-        for file in fs::read_dir(&directory)? {
-            let file = file?;
-            let metadata = file.metadata()?;
-            if metadata.is_dir() {
-                // Only a task can have made a folder here, and it does no harm.
-                continue;
-            }
-            let found = file.file_name().into_string().unwrap_or_default();
-            let (name, is_synced) = found
-                .strip_suffix(SYNCED)
-                .map_or((found.as_str(), false), |name| (name, true));
-            let is_whole =
-                (same_boot || is_synced) && metadata.is_file() && !name.ends_with(PARTIAL);
-            // An agent of an older release may have fetched a synced object again.
-            if !is_whole || name.is_empty() || ledger.files.contains_key(name) {
-                fs::remove_file(file.path())?;
-                continue;
-            }
-            ledger.insert(name, metadata.len(), metadata.accessed()?);
-            ledger.synced.extend(is_synced.then(|| name.to_owned()));
-        }
+
+        let objects = directory.join("objects");
+        fs::create_dir_all(&objects)?;
+        let ledger = Ledger::recover(&objects, same_boot)?;
+
         if ledger.files.is_empty() {
-            let _ = fs::remove_file(list);
+            let _ = fs::remove_file(directory.join(LARGE_INPUTS));
         }
         if !same_boot && let Err(error) = files::replace(&mark, &boot) {
             tracing::warn!(%error, "the cache will be lost when this agent restarts");
         }
-        let space = rustix::fs::statvfs(&directory)?;
-        let limit = space.f_blocks.saturating_mul(space.f_frsize) / SHARE;
+
+        let space = rustix::fs::statvfs(&objects)?;
+        let disk_bytes = space.f_blocks.saturating_mul(space.f_frsize);
         Ok(Cache {
-            directory,
-            limit,
+            directory: objects,
+            limit: disk_bytes / SHARE,
             ledger: Mutex::new(ledger),
         })
     }

@@ -8,7 +8,7 @@
 
 use std::{
     collections::HashMap,
-    fs,
+    fs::{self, File},
     io::{self, Seek},
     path::{Path, PathBuf},
     sync::Arc,
@@ -86,50 +86,35 @@ impl Checkpoints {
     /// Makes the folder `path` below `work`, before the task starts. The newest checkpoint of an earlier attempt, if there
     /// is one, replaces whatever inputs have put there. Returns the number of that attempt.
     pub async fn restore(&self, work: &Path, path: &str) -> Result<Option<u32>, StageFailure> {
-        let unusable = |why: &str| {
-            StageFailure::permanent(SUBJECT, format!("`{path}` {why}; choose another directory"))
-        };
-        let parts = parts(path).ok_or_else(|| unusable("is not below the task's directory"))?;
-        files::folders(work, &parts).map_err(|error| match error.kind() {
-            io::ErrorKind::NotADirectory => unusable("is taken by an input"),
-            _ => StageFailure::of_disk(SUBJECT, &error),
-        })?;
+        let root = make_folder(work, path)?;
+
+        let first_own_name = name(self.attempt, 0);
         if self.attempt > 1 {
-            self.abort_before(&name(self.attempt, 0)).await;
+            self.abort_before(&first_own_name).await;
         }
+
         // A first attempt asks too: a worker without access says so now, and not after hours of work.
-        let Some(newest) = self.before(&name(self.attempt, 0)).await?.pop() else {
+        let Some(newest) = self.before(&first_own_name).await?.pop() else {
             return Ok(None);
         };
         let saved_by = attempt_of(&newest.key);
-        if saved_by.is_some_and(|attempt| attempt <= self.discarded_attempt) {
+        let is_discarded = saved_by.is_some_and(|attempt| attempt <= self.discarded_attempt);
+        if is_discarded {
             return Ok(None);
         }
+
         let disk = |error: io::Error| StageFailure::of_disk(&newest.to_string(), &error);
-        let spool = work.with_file_name("checkpoint.tar");
-        let file = Arc::new(files::create(&spool, 0o600).map_err(disk)?);
-        fs::remove_file(&spool).map_err(disk)?;
-        if let Err(failure) = self.stage.fetch_into(&newest, None, &file).await {
-            // The object may be gone because a zombie has saved a newer one, which the next attempt finds.
-            let retryable =
-                failure.retryable || !self.before(&name(self.attempt, 0)).await?.contains(&newest);
-            return Err(StageFailure {
-                retryable,
-                ..failure
-            });
+        let file = Arc::new(create_spool(work).map_err(disk)?);
+        if let Err(mut failure) = self.stage.fetch_into(&newest, None, &file).await {
+            if !failure.retryable {
+                // The object may be gone because a zombie has saved a newer one, which the next attempt finds.
+                let stored = self.before(&first_own_name).await?;
+                failure.retryable = !stored.contains(&newest);
+            }
+            return Err(failure);
         }
-        let root = work.join(parts.join("/"));
-        let unpacked = tokio::task::spawn_blocking(move || {
-            fs::remove_dir_all(&root)?;
-            fs::create_dir(&root)?;
-            (&*file).rewind()?;
-            archive::unpack(&*file, &root)
-        });
-        unpacked
-            .await
-            .map_err(io::Error::other)
-            .and_then(|unpacked| unpacked)
-            .map_err(disk)?;
+
+        replace_folder(root, file).await.map_err(disk)?;
         Ok(saved_by)
     }
 
@@ -256,6 +241,39 @@ impl Checkpoints {
             .as_deref()
             .ok_or_else(|| StageFailure::permanent(SUBJECT, why))
     }
+}
+
+/// Makes the folder `path` below `work`, and returns its full path.
+fn make_folder(work: &Path, path: &str) -> Result<PathBuf, StageFailure> {
+    let unusable = |why: &str| {
+        StageFailure::permanent(SUBJECT, format!("`{path}` {why}; choose another directory"))
+    };
+
+    let parts = parts(path).ok_or_else(|| unusable("is not below the task's directory"))?;
+    files::folders(work, &parts).map_err(|error| match error.kind() {
+        io::ErrorKind::NotADirectory => unusable("is taken by an input"),
+        _ => StageFailure::of_disk(SUBJECT, &error),
+    })?;
+    Ok(work.join(parts.join("/")))
+}
+
+/// A file for the download, beside `work`. It is unlinked at once, so that closing it frees its space.
+fn create_spool(work: &Path) -> io::Result<File> {
+    let path = work.with_file_name("checkpoint.tar");
+    let file = files::create(&path, 0o600)?;
+    fs::remove_file(&path)?;
+    Ok(file)
+}
+
+/// Replaces the content of `root` with that of the archive in `file`.
+async fn replace_folder(root: PathBuf, file: Arc<File>) -> io::Result<()> {
+    let unpacking = tokio::task::spawn_blocking(move || {
+        fs::remove_dir_all(&root)?;
+        fs::create_dir(&root)?;
+        (&*file).rewind()?;
+        archive::unpack(&*file, &root)
+    });
+    unpacking.await.map_err(io::Error::other)?
 }
 
 fn name(attempt: u32, boottime_ms: u64) -> String {

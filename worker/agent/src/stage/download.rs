@@ -1,6 +1,7 @@
 //! Downloads one object into the cache: its parts side by side, then its checksum.
 
 use std::{
+    borrow::Cow,
     fs::{File, Permissions},
     io::{self, Read},
     ops::Range,
@@ -9,7 +10,10 @@ use std::{
     sync::Arc,
 };
 
-use aws_sdk_s3::{Client, config::http::HttpResponse, primitives::ByteStream, types::ChecksumMode};
+use aws_sdk_s3::{
+    Client, config::http::HttpResponse, operation::get_object::GetObjectOutput,
+    primitives::ByteStream, types::ChecksumMode,
+};
 use aws_smithy_checksums::ChecksumAlgorithm;
 use bytes::Bytes;
 use crc_fast::Digest;
@@ -60,7 +64,28 @@ pub(super) struct Cached<'a> {
     pub version: InputVersion,
 }
 
+impl<'a> Cached<'a> {
+    fn new(claim: Claim<'a>, file: PathBuf, head: &Head) -> Self {
+        let version = head.version();
+        Self {
+            claim,
+            file,
+            version,
+        }
+    }
+}
+
 impl Head {
+    /// The version by which the cache knows the object. All links to a cached file share its mode, and an ETag doesn't
+    /// cover the metadata.
+    fn cache_version(&self) -> Cow<'_, str> {
+        if self.executable {
+            Cow::Owned(format!("{} executable", self.etag))
+        } else {
+            Cow::Borrowed(self.etag.as_str())
+        }
+    }
+
     fn version(&self) -> InputVersion {
         // A bucket whose versioning is suspended names every new version `null`.
         let version_id = Some(&self.version_id).filter(|id| *id != "null");
@@ -106,9 +131,13 @@ impl Stage {
         listed: Option<Head>,
     ) -> Result<Cached<'_>, StageFailure> {
         let url = object.to_string();
+        let disk = |error: io::Error| StageFailure::of_disk(&url, &error);
+        let cache = &self.inner.cache;
+
         let is_counted = listed.is_some();
         // The answer to a ranged read has no checksum, and an empty object needs no read that would show its metadata.
         let mut listed = listed.filter(|head| (1..=PART_LEN).contains(&head.size));
+
         let mut tries = 0;
         loop {
             tries += 1;
@@ -120,64 +149,26 @@ impl Stage {
             if !is_counted && tries == 1 {
                 progress::expect(head.size);
             }
-            // All links to a cached file share its mode, and an ETag doesn't cover the metadata.
-            let version = if head.executable {
-                &format!("{} executable", head.etag)
-            } else {
-                &head.etag
-            };
-            let mut claim = self
-                .inner
-                .cache
-                .claim(&object.bucket, &object.key, version)
-                .await;
-            if let Some(file) = claim.file() {
+
+            let version = head.cache_version();
+            let mut claim = cache.claim(&object.bucket, &object.key, &version).await;
+            if let Some(path) = claim.file() {
                 // The right to list an object is not the right to read it: S3 is asked before the cache gives it out.
                 if is_listed {
                     continue;
                 }
                 progress::arrived(head.size);
-                return Ok(Cached {
-                    claim,
-                    file,
-                    version: head.version(),
-                });
+                return Ok(Cached::new(claim, path, &head));
             }
-            let file = Arc::new(
-                spare_space::take(head.size)
-                    .and_then(|()| claim.create(head.size))
-                    .map_err(|error| StageFailure::of_disk(&url, &error))?,
-            );
-            if head.executable {
-                let marked = file.set_permissions(Permissions::from_mode(0o711));
-                marked.map_err(|error| StageFailure::of_disk(&url, &error))?;
-            }
+
+            let file = Arc::new(create_file(&mut claim, &head).map_err(disk)?);
             match self.fill(object, &head, 0..head.size, &file).await {
                 Ok(()) => {
-                    let path = claim
-                        .keep(&file, head.size)
-                        .map_err(|error| StageFailure::of_disk(&url, &error))?;
-                    return Ok(Cached {
-                        claim,
-                        file: path,
-                        version: head.version(),
-                    });
+                    let path = claim.keep(&file, head.size).map_err(disk)?;
+                    return Ok(Cached::new(claim, path, &head));
                 }
                 Err(ReadError::Failed(failure)) => return Err(failure),
-                // The object was replaced between two requests; unless it was pinned, the newer one will do.
-                Err(ReadError::Changed) if etag.is_some() => {
-                    return Err(StageFailure::permanent(
-                        &url,
-                        "the object has been replaced",
-                    ));
-                }
-                Err(ReadError::Changed) if tries < MAX_TRIES => {}
-                Err(ReadError::Changed) => {
-                    return Err(StageFailure::transient(
-                        &url,
-                        "the object keeps changing during the download",
-                    ));
-                }
+                Err(ReadError::Changed) => allow_newer_version(&url, etag, tries)?,
             }
         }
     }
@@ -263,43 +254,32 @@ impl Stage {
     ) -> Result<(), ReadError> {
         let size = range.end - range.start;
         if size > PART_LEN {
-            // Writes into allocated blocks are faster. A file system that can't allocate ahead does without.
-            let file = Arc::clone(file);
-            let _ = on_disk(size, move || {
-                Ok(fallocate(&file, FallocateFlags::empty(), 0, size)?)
-            })
-            .await;
+            preallocate(file, size).await;
         }
+
         let turn = Arc::default();
         let mut parts = stream::iter(0..size.div_ceil(PART_LEN))
             .map(|number| {
-                let start = range.start + number * PART_LEN;
-                let part = Part {
-                    missing: start..range.end.min(start + PART_LEN),
-                    origin: range.start,
-                    checksum: head.checksum.clone(),
-                    crc: None,
-                    turn: Arc::clone(&turn),
-                };
+                let part = Part::new(&range, number, head, &turn);
                 self.part(object, head, file, part)
             })
             .buffered(MAX_TRANSFERS);
-        let Some(Part {
-            checksum, mut crc, ..
-        }) = parts.try_next().await?
-        else {
+
+        // The parts arrive in order, so the first one collects the CRC of the whole range.
+        let Some(mut first) = parts.try_next().await? else {
             return Ok(());
         };
         while let Some(part) = parts.try_next().await? {
-            if let (Some(whole), Some(more)) = (&mut crc, &part.crc) {
+            if let (Some(whole), Some(more)) = (&mut first.crc, &part.crc) {
                 whole.combine(more);
             }
         }
-        let Some(checksum) = checksum else {
+
+        let Some(checksum) = first.checksum else {
             return Ok(());
         };
         checksum
-            .verify(&object.to_string(), Arc::clone(file), crc)
+            .verify(&object.to_string(), Arc::clone(file), first.crc)
             .await
             .map_err(ReadError::Failed)
     }
@@ -314,36 +294,34 @@ impl Stage {
     ) -> Result<Part, ReadError> {
         let url = object.to_string();
         let start = part.missing.start;
+
         // A batch, and what the connection reads meanwhile.
-        let _permit = self
-            .transfer((part.missing.end - start).min(2 * BATCH_BYTES))
-            .await;
+        let bytes_in_memory = (part.missing.end - start).min(2 * BATCH_BYTES);
+        let _permit = self.transfer(bytes_in_memory).await;
+
         let mut backoff = None;
         loop {
-            let before = part.missing.start;
+            let resumed_at = part.missing.start;
             let body = self.get(object, head, &mut part).await?;
-            if part.missing.start == start {
+            if resumed_at == start {
                 part.crc = part.checksum.as_ref().and_then(Checksum::crc);
             }
-            let Some(what) = part
-                .receive(&url, body, file)
-                .await
-                .map_err(ReadError::Failed)?
-            else {
+
+            let received = part.receive(&url, body, file).await;
+            let Some(interruption) = received.map_err(ReadError::Failed)? else {
                 return Ok(part);
             };
+
             // The outage timeout counts from the last byte that arrived.
-            if part.missing.start > before {
+            if part.missing.start > resumed_at {
                 backoff = None;
             }
+
             // An error behind the last byte is a wrong checksum.
-            if part.missing.is_empty()
-                || !backoff
-                    .get_or_insert_with(Backoff::start)
-                    .wait(what.clone())
-                    .await
-            {
-                return Err(ReadError::Failed(StageFailure::transient(&url, what)));
+            let can_resume = !part.missing.is_empty();
+            if !can_resume || !wait_to_retry(&mut backoff, &interruption).await {
+                let failure = StageFailure::transient(&url, interruption);
+                return Err(ReadError::Failed(failure));
             }
         }
     }
@@ -355,15 +333,12 @@ impl Stage {
         head: &Head,
         part: &mut Part,
     ) -> Result<ByteStream, ReadError> {
-        let range = format!("bytes={}-{}", part.missing.start, part.missing.end - 1);
         let asks_checksum = part.checksum.is_none() && part.missing == (0..head.size);
-        let direct = self.try_read(
-            "GET",
-            object,
-            Some(&head.etag),
-            (!asks_checksum).then_some(&range),
-        );
-        if let Some(response) = direct.await {
+        let missing = format!("bytes={}-{}", part.missing.start, part.missing.end - 1);
+        // The answer to a ranged read has no checksum.
+        let range = (!asks_checksum).then_some(missing.as_str());
+
+        if let Some(response) = self.try_read("GET", object, Some(&head.etag), range).await {
             if marks_executable(&response) != head.executable {
                 return Err(ReadError::Changed);
             }
@@ -372,40 +347,8 @@ impl Stage {
             }
             return Ok(ByteStream::new(response.into_body()));
         }
-        let request = |client: Client| {
-            let request = client
-                .get_object()
-                .bucket(&object.bucket)
-                .key(&object.key)
-                .if_match(&head.etag);
-            let request = if asks_checksum {
-                request.checksum_mode(ChecksumMode::Enabled)
-            } else {
-                request.range(&range)
-            };
-            request.send()
-        };
-        let mut backoff = None;
-        let output = loop {
-            let error = match self.ask_to_read(&object.bucket, request).await {
-                Ok(output) => break output,
-                Err(error) if trouble(&error) == S3ErrorKind::Changed => {
-                    return Err(ReadError::Changed);
-                }
-                Err(error) => error,
-            };
-            let failure = Box::pin(self.read_failure(object, &error)).await;
-            // A denial that can pass is waited for like an outage.
-            let can_pass = failure.retryable && trouble(&error) == S3ErrorKind::Denied;
-            if !can_pass
-                || !backoff
-                    .get_or_insert_with(Backoff::start)
-                    .wait(failure.detail.clone())
-                    .await
-            {
-                return Err(ReadError::Failed(failure));
-            }
-        };
+
+        let output = self.get_with_sdk(object, &head.etag, range).await?;
         if is_executable(output.metadata()) != head.executable {
             return Err(ReadError::Changed);
         }
@@ -414,9 +357,61 @@ impl Stage {
         }
         Ok(output.body)
     }
+
+    /// Asks for a range of the object with this ETag, or else for all of it and its checksum.
+    async fn get_with_sdk(
+        &self,
+        object: &ObjectUrl,
+        etag: &str,
+        range: Option<&str>,
+    ) -> Result<GetObjectOutput, ReadError> {
+        let request = |client: Client| {
+            let request = client
+                .get_object()
+                .bucket(&object.bucket)
+                .key(&object.key)
+                .if_match(etag);
+            let request = match range {
+                Some(range) => request.range(range),
+                None => request.checksum_mode(ChecksumMode::Enabled),
+            };
+            request.send()
+        };
+
+        let mut backoff = None;
+        loop {
+            let error = match self.ask_to_read(&object.bucket, request).await {
+                Ok(output) => return Ok(output),
+                Err(error) => error,
+            };
+            let kind = trouble(&error);
+            if kind == S3ErrorKind::Changed {
+                return Err(ReadError::Changed);
+            }
+
+            // A denial that can pass is waited for like an outage.
+            let failure = Box::pin(self.read_failure(object, &error)).await;
+            let can_pass = failure.retryable && kind == S3ErrorKind::Denied;
+            if !can_pass || !wait_to_retry(&mut backoff, &failure.detail).await {
+                return Err(ReadError::Failed(failure));
+            }
+        }
+    }
 }
 
 impl Part {
+    /// The part of `range` with this number, counted from 0.
+    fn new(range: &Range<u64>, number: u64, head: &Head, turn: &Arc<Mutex<()>>) -> Self {
+        let start = range.start + number * PART_LEN;
+        Self {
+            missing: start..range.end.min(start + PART_LEN),
+            origin: range.start,
+            checksum: head.checksum.clone(),
+            crc: None,
+            turn: Arc::clone(turn),
+        }
+    }
+
     /// Writes a body into the file. Returns why it broke off, if it did.
     async fn receive(
         &mut self,
@@ -427,38 +422,37 @@ impl Part {
         let disk = |error| StageFailure::of_disk(url, &error);
         let mut batch = Vec::new();
         let mut end = self.missing.start;
-        let broken = loop {
-            let more = match timeout(READ_TIMEOUT, body.try_next()).await {
-                Ok(Ok(Some(more))) => more,
-                Ok(Ok(None)) if end == self.missing.end => break None,
-                Ok(Ok(None)) => {
-                    break Some(format!(
-                        "the response ended {} bytes early",
-                        self.missing.end - end
-                    ));
-                }
-                // The error itself says no more than "streaming error".
-                Ok(Err(error)) => break Some(anyhow::Error::new(error).root_cause().to_string()),
-                Err(_) => break Some("S3 has stopped sending".to_owned()),
+
+        let interruption = loop {
+            let chunk = match next_chunk(&mut body, self.missing.end - end).await {
+                NextChunk::Bytes(chunk) => chunk,
+                NextChunk::Complete => break None,
+                NextChunk::Interrupted(reason) => break Some(reason),
             };
-            end += more.len() as u64;
+
+            end += chunk.len() as u64;
             if end > self.missing.end {
                 return Err(StageFailure::permanent(
                     url,
                     "the store sent more than was asked for, so it lacks ranged reads",
                 ));
             }
-            self.crc.iter_mut().for_each(|crc| crc.update(&more));
-            progress::arrived(more.len() as u64);
-            batch.push(more);
-            if end - self.missing.start >= BATCH_BYTES || batch.len() == BATCH_CHUNKS {
-                self.write(file, std::mem::take(&mut batch), end)
-                    .await
-                    .map_err(disk)?;
+
+            if let Some(crc) = &mut self.crc {
+                crc.update(&chunk);
+            }
+            progress::arrived(chunk.len() as u64);
+            batch.push(chunk);
+
+            let is_full = end - self.missing.start >= BATCH_BYTES || batch.len() == BATCH_CHUNKS;
+            if is_full {
+                let full_batch = std::mem::take(&mut batch);
+                self.write(file, full_batch, end).await.map_err(disk)?;
             }
         };
+
         self.write(file, batch, end).await.map_err(disk)?;
-        Ok(broken)
+        Ok(interruption)
     }
 
     async fn write(&mut self, file: &Arc<File>, batch: Vec<Bytes>, end: u64) -> io::Result<()> {
@@ -483,6 +477,68 @@ enum ReadError {
     /// The object isn't as its head says: it was replaced, or the head is from a list and the object is executable.
     Changed,
     Failed(StageFailure),
+}
+
+enum NextChunk {
+    Bytes(Bytes),
+    Complete,
+    /// The body has broken off, for this reason.
+    Interrupted(String),
+}
+
+/// Reads on in a body of which `bytes_left` are still expected.
+async fn next_chunk(body: &mut ByteStream, bytes_left: u64) -> NextChunk {
+    let reason = match timeout(READ_TIMEOUT, body.try_next()).await {
+        Ok(Ok(Some(chunk))) => return NextChunk::Bytes(chunk),
+        Ok(Ok(None)) if bytes_left == 0 => return NextChunk::Complete,
+        Ok(Ok(None)) => format!("the response ended {bytes_left} bytes early"),
+        // The error itself says no more than "streaming error".
+        Ok(Err(error)) => anyhow::Error::new(error).root_cause().to_string(),
+        Err(_) => "S3 has stopped sending".to_owned(),
+    };
+    NextChunk::Interrupted(reason)
+}
+
+/// Creates the cache's empty file for an object, with the object's mode.
+fn create_file(claim: &mut Claim<'_>, head: &Head) -> io::Result<File> {
+    spare_space::take(head.size)?;
+    let file = claim.create(head.size)?;
+    if head.executable {
+        file.set_permissions(Permissions::from_mode(0o711))?;
+    }
+    Ok(file)
+}
+
+/// Decides on an object that was replaced between two requests. Unless its ETag was pinned, the newer one will do.
+fn allow_newer_version(
+    url: &str,
+    pinned_etag: Option<&str>,
+    tries: u32,
+) -> Result<(), StageFailure> {
+    if pinned_etag.is_some() {
+        return Err(StageFailure::permanent(url, "the object has been replaced"));
+    }
+    if tries >= MAX_TRIES {
+        return Err(StageFailure::transient(
+            url,
+            "the object keeps changing during the download",
+        ));
+    }
+    Ok(())
+}
+
+/// Writes into allocated blocks are faster. A file system that can't allocate ahead does without.
+async fn preallocate(file: &Arc<File>, size: u64) {
+    let file = Arc::clone(file);
+    let allocate =
+        move || fallocate(&file, FallocateFlags::empty(), 0, size).map_err(io::Error::from);
+    let _ = on_disk(size, allocate).await;
+}
+
+/// Pauses before another try. Returns false once the outage timeout, which starts at the first call, has passed.
+async fn wait_to_retry(backoff: &mut Option<Backoff>, reason: &str) -> bool {
+    let backoff = backoff.get_or_insert_with(Backoff::start);
+    backoff.wait(reason.to_owned()).await
 }
 
 fn marks_executable(response: &HttpResponse) -> bool {

@@ -17,6 +17,7 @@ use proto::{
 };
 use tokio::{task, time::sleep};
 use walkdir::{DirEntry, WalkDir};
+use worker_core::outputs::Glob;
 use worker_keeper::TaskIds;
 
 use super::{
@@ -67,6 +68,15 @@ struct Candidate {
     executable: bool,
 }
 
+/// The numbers of an attempt's files at each step.
+struct FileCounts {
+    found: usize,
+    /// Those within the limits.
+    chosen: usize,
+    /// Those that were uploaded.
+    kept: usize,
+}
+
 impl Stage {
     /// Uploads as much as the limits allow, and returns a note for the attempt's detail. Without a quota nothing is kept:
     /// an older grid would never delete it.
@@ -76,54 +86,48 @@ impl Stage {
         quota: impl Future<Output = Option<ResultQuota>>,
     ) -> String {
         let walked = attempt.clone();
-        let Ok(Some(found)) = task::spawn_blocking(move || walked.candidates()).await else {
+        let Ok(Some(candidates)) = task::spawn_blocking(move || walked.candidates()).await else {
             return String::new();
         };
-        let count = found.len();
-        if count == 0 {
-            return if attempt.keeps_others {
-                "the task wrote no file in its own directory, $MILLGRID_WORK".to_owned()
-            } else {
-                String::new()
-            };
+        if candidates.is_empty() {
+            return attempt.note_without_files();
         }
+
         let Some(quota) = quota.await else {
             return String::new();
         };
-        let space = quota
-            .limit_bytes
-            .saturating_sub(quota.failed_bytes)
-            .min(FAILED_BYTES);
-        let chosen = attempt.choose(found, space);
-        let is_limited = chosen.len() < count;
-        chosen.iter().for_each(|file| progress::expect(file.size));
-        let uploads = stream::iter(chosen)
-            .map(|file| self.keep_file(&attempt, file))
+        let quota_left = quota.limit_bytes.saturating_sub(quota.failed_bytes);
+        let space = quota_left.min(FAILED_BYTES);
+
+        let found = candidates.len();
+        let selected = attempt.choose(candidates, space);
+        let chosen = selected.len();
+        let kept = self.keep_each(&attempt, selected).await;
+
+        attempt.note(
+            &FileCounts {
+                found,
+                chosen,
+                kept,
+            },
+            space,
+        )
+    }
+
+    /// Uploads files side by side until [`UPLOAD_TIMEOUT`], and returns how many have arrived.
+    async fn keep_each(&self, attempt: &FailedAttempt, selected: Vec<Selected>) -> usize {
+        for file in &selected {
+            progress::expect(file.size);
+        }
+
+        let uploads = stream::iter(selected)
+            .map(|file| self.keep_file(attempt, file))
             .buffer_unordered(MAX_TRANSFERS);
         let kept = uploads
             .take_until(sleep(UPLOAD_TIMEOUT))
             .filter(|done| ready(done.is_ok()))
             .count();
-        let kept = Limit::new(OUTAGE_TIMEOUT).apply(kept).await;
-        // A job shows one task's note for a whole group of failures, so a count must say whose it is.
-        let plural = if count == 1 { "" } else { "s" };
-        let files = format!("{count} file{plural} of task {} kept", attempt.labels.index);
-        let amount = match (kept == count, is_limited) {
-            (true, _) => "files kept".to_owned(),
-            (false, true) => format!(
-                "{kept} of {files} (room for {FAILED_FILES} files and {} MiB)",
-                space >> 20
-            ),
-            (false, false) => format!("{kept} of {files} (the upload failed)"),
-        };
-        if kept == 0 {
-            amount
-        } else {
-            format!(
-                "{amount} for `millgrid job fetch {} --failed`",
-                attempt.labels.job
-            )
-        }
+        Limit::new(OUTAGE_TIMEOUT).apply(kept).await
     }
 
     async fn keep_file(&self, attempt: &FailedAttempt, file: Selected) -> Result<(), StageFailure> {
@@ -142,50 +146,59 @@ impl FailedAttempt {
     /// The regular files that the task wrote, in order. No link is followed.
     fn candidates(&self) -> Option<Vec<Candidate>> {
         let _rights = Rights::of_task(&self.user).ok()?;
-        let globs: Vec<_> = self
+        let globs: Vec<Glob> = self
             .outputs
             .iter()
             .flat_map(ResolvedOutput::parse_glob)
             .collect();
+
         let is_entered = |entry: &DirEntry| {
             !entry.file_type().is_dir()
                 || self.keeps_others
                 || globs.iter().any(|glob| glob.reaches(self.path_of(entry)))
         };
-        let start = (self.start_ns / 1_000_000_000, self.start_ns % 1_000_000_000);
-        let candidate = |entry: DirEntry| {
-            let file = entry
-                .metadata()
-                .ok()
-                .filter(|file| file.is_file() && files::changed_at(file) >= start)?;
-            let path = self.path_of(&entry).to_str()?;
-            let is_other = !globs.iter().any(|glob| glob.names(Path::new(path)));
-            let is_wanted = if is_other {
-                self.keeps_others && !path.contains("__pycache__/")
-            } else {
-                self.keeps_outputs
-            };
-            is_wanted.then(|| Candidate {
-                is_other,
-                is_hidden: path.split('/').any(|name| name.starts_with('.')),
-                depth: entry.depth(),
-                path: path.to_owned(),
-                size: file.len(),
-                executable: file.mode() & 0o100 != 0,
-            })
-        };
         let walk = WalkDir::new(&self.directory)
             .follow_root_links(false)
             .into_iter()
             .filter_entry(is_entered);
-        let mut found: Vec<_> = walk
-            .take(MAX_EXAMINED)
-            .flatten()
-            .filter_map(candidate)
-            .take(MAX_CANDIDATES)
-            .collect();
+
+        let mut found = Vec::new();
+        for entry in walk.take(MAX_EXAMINED).flatten() {
+            found.extend(self.candidate(&entry, &globs));
+            if found.len() == MAX_CANDIDATES {
+                break;
+            }
+        }
+
         found.sort_unstable();
         Some(found)
+    }
+
+    /// `None` unless the entry is a regular file that the task wrote, and of a kind that is kept.
+    fn candidate(&self, entry: &DirEntry, globs: &[Glob]) -> Option<Candidate> {
+        let metadata = entry.metadata().ok()?;
+        let start = (self.start_ns / 1_000_000_000, self.start_ns % 1_000_000_000);
+        let is_written_by_task = metadata.is_file() && files::changed_at(&metadata) >= start;
+        if !is_written_by_task {
+            return None;
+        }
+
+        let path = self.path_of(entry).to_str()?;
+        let is_output = globs.iter().any(|glob| glob.names(Path::new(path)));
+        let is_wanted = if is_output {
+            self.keeps_outputs
+        } else {
+            self.keeps_others && !path.contains("__pycache__/")
+        };
+
+        is_wanted.then(|| Candidate {
+            is_other: !is_output,
+            is_hidden: path.split('/').any(|name| name.starts_with('.')),
+            depth: entry.depth(),
+            path: path.to_owned(),
+            size: metadata.len(),
+            executable: metadata.mode() & 0o100 != 0,
+        })
     }
 
     fn path_of<'a>(&self, entry: &'a DirEntry) -> &'a Path {
@@ -227,5 +240,42 @@ impl FailedAttempt {
             .filter_map(fit)
             .take(FAILED_FILES)
             .collect()
+    }
+
+    fn note_without_files(&self) -> String {
+        if self.keeps_others {
+            "the task wrote no file in its own directory, $MILLGRID_WORK".to_owned()
+        } else {
+            String::new()
+        }
+    }
+
+    /// Says how many files were kept in `space` bytes, why not all, and how to fetch them.
+    fn note(&self, counts: &FileCounts, space: u64) -> String {
+        let FileCounts {
+            found,
+            chosen,
+            kept,
+        } = *counts;
+
+        // A job shows one task's note for a whole group of failures, so a count must say whose it is.
+        let plural = if found == 1 { "" } else { "s" };
+        let index = &self.labels.index;
+        let some_kept = format!("{kept} of {found} file{plural} of task {index} kept");
+
+        let amount = if kept == found {
+            "files kept".to_owned()
+        } else if chosen < found {
+            let space_mib = space >> 20;
+            format!("{some_kept} (room for {FAILED_FILES} files and {space_mib} MiB)")
+        } else {
+            format!("{some_kept} (the upload failed)")
+        };
+        if kept == 0 {
+            return amount;
+        }
+
+        let job = self.labels.job;
+        format!("{amount} for `millgrid job fetch {job} --failed`")
     }
 }

@@ -104,54 +104,65 @@ pub(super) fn trouble<E: ProvideErrorMetadata + Error + 'static>(
             S3ErrorKind::Transient
         };
     };
-    // S3's error codes: docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html
-    match answer.err().code() {
-        Some(
-            "SlowDown" | "Throttling" | "ThrottlingException" | "RequestTimeout" | "InternalError",
-        ) => {
-            return S3ErrorKind::Transient;
-        }
-        // Credentials that are renewed in a moment, a clock that is being set.
-        Some(
-            "ExpiredToken" | "TokenRefreshRequired" | "RequestTimeTooSkewed" | "OperationAborted",
-        ) => {
-            return S3ErrorKind::Transient;
-        }
-        // S3 passes on the errors of KMS with the status 400.
-        Some(
-            "KMS.ThrottlingException"
-            | "KMS.KMSInternalException"
-            | "KMS.DependencyTimeoutException"
-            | "KMS.KeyUnavailableException",
-        ) => return S3ErrorKind::Transient,
-        Some("KMS.AccessDeniedException") => return S3ErrorKind::Denied,
-        _ => {}
+
+    let code = answer.err().code();
+    if let Some(kind) = code.and_then(kind_despite_status) {
+        return kind;
     }
+
     match answer.raw().status().as_u16() {
         404 => S3ErrorKind::Missing,
         401 | 403 => S3ErrorKind::Denied,
         412 => S3ErrorKind::Changed,
         501 | 505 => S3ErrorKind::Refused,
         408 | 429 | 500.. => S3ErrorKind::Transient,
-        // A completion may report its failure in the body of a success.
-        200..300 => match answer.err().code() {
-            Some("NoSuchUpload" | "NoSuchBucket" | "NoSuchKey") => S3ErrorKind::Missing,
-            Some("AccessDenied") => S3ErrorKind::Denied,
-            Some(code)
-                if code.starts_with("Invalid")
-                    || code.starts_with("EntityToo")
-                    || code == "BadDigest"
-                    || code == "XAmzContentChecksumMismatch" =>
-            {
-                S3ErrorKind::Refused
-            }
-            // A key in the response, such as one in a listing, has a character that XML forbids.
-            None if root_cause(error).contains("non-XML character") => S3ErrorKind::Refused,
-            None if has_wrong_root(error) => S3ErrorKind::Refused,
-            _ => S3ErrorKind::Transient,
+        200..300 => match code {
+            Some(code) => kind_within_success(code),
+            None if stays_unreadable(error) => S3ErrorKind::Refused,
+            None => S3ErrorKind::Transient,
         },
         _ => S3ErrorKind::Refused,
     }
+}
+
+/// The kind of an error code that counts for more than its HTTP status. The codes are listed at
+/// `docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html`.
+fn kind_despite_status(code: &str) -> Option<S3ErrorKind> {
+    let kind = match code {
+        "SlowDown" | "Throttling" | "ThrottlingException" | "RequestTimeout" | "InternalError" => {
+            S3ErrorKind::Transient
+        }
+        // Credentials that are renewed in a moment, a clock that is being set.
+        "ExpiredToken" | "TokenRefreshRequired" | "RequestTimeTooSkewed" | "OperationAborted" => {
+            S3ErrorKind::Transient
+        }
+        // S3 passes on the errors of KMS with the status 400.
+        "KMS.ThrottlingException"
+        | "KMS.KMSInternalException"
+        | "KMS.DependencyTimeoutException"
+        | "KMS.KeyUnavailableException" => S3ErrorKind::Transient,
+        "KMS.AccessDeniedException" => S3ErrorKind::Denied,
+        _ => return None,
+    };
+    Some(kind)
+}
+
+/// The kind of an error code in the body of a success, where a completion may report its failure.
+fn kind_within_success(code: &str) -> S3ErrorKind {
+    match code {
+        "NoSuchUpload" | "NoSuchBucket" | "NoSuchKey" => S3ErrorKind::Missing,
+        "AccessDenied" => S3ErrorKind::Denied,
+        "BadDigest" | "XAmzContentChecksumMismatch" => S3ErrorKind::Refused,
+        _ if code.starts_with("Invalid") || code.starts_with("EntityToo") => S3ErrorKind::Refused,
+        _ => S3ErrorKind::Transient,
+    }
+}
+
+/// Whether a successful answer that can't be parsed would be the same on a retry.
+fn stays_unreadable<E: Error + 'static>(error: &SdkError<E, HttpResponse>) -> bool {
+    // A key in the response, such as one in a listing, has a character that XML forbids.
+    let has_forbidden_character = root_cause(error).contains("non-XML character");
+    has_forbidden_character || has_wrong_root(error)
 }
 
 /// Whether an answer is XML of another kind than S3's, as opposed to one that broke off. The SDK tells only by its message.

@@ -4,7 +4,10 @@ use aws_sdk_s3::{
     Client,
     config::http::HttpResponse,
     error::{ProvideErrorMetadata, SdkError},
-    operation::{get_object::GetObjectError, head_object::HeadObjectOutput},
+    operation::{
+        get_object::GetObjectError,
+        head_object::{HeadObjectError, HeadObjectOutput},
+    },
     primitives::ByteStream,
     types::ChecksumMode,
 };
@@ -59,34 +62,37 @@ impl Stage {
                 .set_if_match(etag.map(str::to_owned));
             request.set_checksum_mode(checksum.clone()).send()
         };
+        let failure = |error: SdkError<HeadObjectError, HttpResponse>| {
+            StageFailure::of_request(&object.to_string(), &error)
+        };
+
         match self.ask_to_read(bucket, head).await {
             Err(error) if matches!(status(&error), Some(400 | 403)) => {}
-            answer => {
-                return answer
-                    .map_err(|error| StageFailure::of_request(&object.to_string(), &error));
-            }
+            answer => return answer.map_err(failure),
         }
+
         // The answer to a HEAD has no body. A GET gets the reason, and waits if that can pass, as an expired token does.
-        let probe = |client: Client| {
-            client
-                .get_object()
-                .bucket(bucket)
-                .key(key)
-                .range("bytes=0-0")
-                .send()
+        self.check_readable(object).await?;
+        self.ask_to_read(bucket, head).await.map_err(failure)
+    }
+
+    /// Asks for the first byte of an object, and fails with the reason if S3 refuses.
+    async fn check_readable(&self, object: &ObjectUrl) -> Result<(), StageFailure> {
+        let ObjectUrl { bucket, key } = object;
+        let first_byte = |client: Client| {
+            let request = client.get_object().bucket(bucket).key(key);
+            request.range("bytes=0-0").send()
         };
+        let Err(error) = self.ask_to_read(bucket, first_byte).await else {
+            return Ok(());
+        };
+
         // An empty object has no such range, which S3 checks last.
-        if let Some(error) = self
-            .ask_to_read(bucket, probe)
-            .await
-            .err()
-            .filter(|error| status(error) != Some(416))
-        {
-            return Err(self.read_failure(object, &error).await);
+        let is_empty = status(&error) == Some(416);
+        if is_empty {
+            return Ok(());
         }
-        self.ask_to_read(bucket, head)
-            .await
-            .map_err(|error| StageFailure::of_request(&object.to_string(), &error))
+        Err(self.read_failure(object, &error).await)
     }
 
     /// The failure of a `GetObject`. Tells a missing key from a denial where S3 answers both with 403, and an archived

@@ -10,6 +10,7 @@ use aws_sdk_s3::{
     config::http::HttpResponse,
     error::{ProvideErrorMetadata, SdkError},
     primitives::ByteStream,
+    types::Object,
 };
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -133,6 +134,7 @@ impl Stage {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
         let mut objects = Vec::new();
         let mut token = None;
+
         while objects.len() < MAX_LISTED {
             let request = |client: Client| {
                 client
@@ -146,28 +148,17 @@ impl Stage {
                 .ask_to_read(&bucket, request)
                 .await
                 .map_err(|error| StageFailure::of_request(url, &error))?;
-            objects.extend(page.contents.into_iter().flatten().filter_map(|object| {
-                let size = object.size.and_then(|size| u64::try_from(size).ok());
-                let head = size.zip(object.e_tag).map(|(size, etag)| Head {
-                    size,
-                    etag,
-                    version_id: String::new(),
-                    checksum: None,
-                    executable: false,
-                });
-                Some((
-                    ObjectUrl {
-                        bucket: bucket.clone(),
-                        key: object.key?,
-                    },
-                    head,
-                ))
-            }));
+
+            for object in page.contents.unwrap_or_default() {
+                objects.extend(url_and_head(&bucket, object));
+            }
+
             token = page.next_continuation_token;
             if token.is_none() {
                 return Ok(objects);
             }
         }
+
         Err(StageFailure::permanent(
             url,
             format!("more than {MAX_LISTED} objects; use a longer prefix"),
@@ -195,6 +186,28 @@ impl Stage {
             .try_collect()
             .await
     }
+}
+
+/// The URL of a listed object, and its head if the listing has its size and ETag. `None` if it has no key.
+fn url_and_head(bucket: &str, object: Object) -> Option<(ObjectUrl, Option<Head>)> {
+    let url = ObjectUrl {
+        bucket: bucket.to_owned(),
+        key: object.key?,
+    };
+
+    let size = object.size.and_then(|size| u64::try_from(size).ok());
+    let (Some(size), Some(etag)) = (size, object.e_tag) else {
+        return Some((url, None));
+    };
+
+    let head = Head {
+        size,
+        etag,
+        version_id: String::new(),
+        checksum: None,
+        executable: false,
+    };
+    Some((url, Some(head)))
 }
 
 /// Reads a response's body of at most `max_bytes` into memory.

@@ -74,41 +74,53 @@ impl Stage {
     ) -> Result<Vec<InputVersion>, StageFailure> {
         let mut objects = Vec::new();
         for input in inputs {
-            if input.source.ends_with('/') {
-                let prefix = ObjectUrl::parse(&input.source)?;
-                prefix.check_free(grid_prefix)?;
-                self.check_folder(Use::Read, &prefix)?;
-                for object in self.list(&input.source).await? {
-                    if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
-                        let source = object.to_string();
-                        let path = format!(
-                            "{}/{}",
-                            input.path,
-                            source.strip_prefix(&input.source).unwrap_or(&source)
-                        );
-                        objects.push(ResolvedInput {
-                            source,
-                            path,
-                            etag: None,
-                            job: None,
-                        });
-                    }
-                }
+            let is_prefix = input.source.ends_with('/');
+            if is_prefix {
+                objects.extend(self.inputs_below(&input, grid_prefix).await?);
             } else {
                 objects.push(input);
             }
+
             if objects.len() > INPUT_OBJECTS {
-                return Err(StageFailure::permanent(
-                    "inputs",
-                    format!("more than {INPUT_OBJECTS} objects"),
-                ));
+                let what = format!("more than {INPUT_OBJECTS} objects");
+                return Err(StageFailure::permanent("inputs", what));
             }
         }
+
         stream::iter(objects)
             .map(|input| self.version(input, grid_prefix))
             .buffered(MAX_REQUESTS)
             .try_collect()
             .await
+    }
+
+    /// An input for each object below the prefix that `input` names, except directory markers and the grid's own objects.
+    async fn inputs_below(
+        &self,
+        input: &ResolvedInput,
+        grid_prefix: &str,
+    ) -> Result<Vec<ResolvedInput>, StageFailure> {
+        let prefix = ObjectUrl::parse(&input.source)?;
+        prefix.check_free(grid_prefix)?;
+        self.check_folder(Use::Read, &prefix)?;
+
+        let mut inputs = Vec::new();
+        for object in self.list(&input.source).await? {
+            if object.key.ends_with('/') || object.check_free(grid_prefix).is_err() {
+                continue;
+            }
+
+            let source = object.to_string();
+            let relative = source.strip_prefix(&input.source).unwrap_or(&source);
+            let path = format!("{}/{relative}", input.path);
+            inputs.push(ResolvedInput {
+                source,
+                path,
+                etag: None,
+                job: None,
+            });
+        }
+        Ok(inputs)
     }
 
     async fn version(
@@ -232,6 +244,7 @@ impl Stage {
         }))
     }
 
+    /// Checks all recorded objects, copies them and stores the manifest. A failure takes the copies back.
     async fn copy_recorded(
         &self,
         record: &Record,
@@ -240,59 +253,66 @@ impl Stage {
         grid_prefix: &str,
     ) -> Result<Manifest, StageFailure> {
         let targets = targets(&record.objects, outputs)?;
-        let checks = stream::iter(targets).map(|(entry, target, to_grid)| async move {
-            // A record's key covers the owner, so the recorded job is this owner's.
-            let reader = self.for_object(
-                Use::Read,
-                &ObjectUrl::of_entry(&entry),
-                Some(record.job),
-                grid_prefix,
-            )?;
-            let writer = self.for_object(
-                Use::Write,
-                &target,
-                to_grid.then_some(labels.job),
-                grid_prefix,
-            )?;
-            let (etag, head) = reader.inspect_recorded(&entry).await?;
-            Ok::<_, StageFailure>(CheckedOutput {
-                origin: origin_of(&head)
-                    .unwrap_or(etag.trim_matches('"'))
-                    .to_owned(),
-                executable: is_executable(head.metadata()),
-                entry,
-                etag,
-                reader,
-                target,
-                writer,
-            })
+        let checks = stream::iter(targets).map(|(entry, target, to_grid)| {
+            let results_of = to_grid.then_some(labels.job);
+            self.check_output(entry, record.job, target, results_of, grid_prefix)
         });
         let checked: Vec<CheckedOutput> = checks.buffered(MAX_REQUESTS).try_collect().await?;
-        let copies = stream::iter(checked).map(|output| output.copy(labels));
+
         let mut entries = Vec::new();
+        let copies = stream::iter(checked).map(|output| output.copy(labels));
         let copied = copies
             .buffered(MAX_REQUESTS)
             .map_ok(|entry| entries.push(entry))
             .try_collect()
             .await;
+
         let stored = match copied {
             Ok(()) => {
-                self.store_manifest(
-                    Manifest {
-                        entries: entries.clone(),
-                        ..Manifest::default()
-                    },
-                    grid_prefix,
-                )
-                .await
+                let manifest = Manifest {
+                    entries: entries.clone(),
+                    ..Manifest::default()
+                };
+                self.store_manifest(manifest, grid_prefix).await
             }
             Err(failure) => Err(failure),
         };
+
         if stored.is_err() {
+            // An entry without an upload is the recorded object itself.
             entries.retain(|entry| !entry.upload_id.is_empty());
             self.take_back(entries, labels.job, grid_prefix).await;
         }
         stored
+    }
+
+    /// Checks that an output of `recorded_job` is unchanged, and may be copied to `target`. `results_of` is the job among
+    /// whose results the target lies, if any.
+    async fn check_output(
+        &self,
+        entry: ManifestEntry,
+        recorded_job: u64,
+        target: ObjectUrl,
+        results_of: Option<u64>,
+        grid_prefix: &str,
+    ) -> Result<CheckedOutput, StageFailure> {
+        // A record's key covers the owner, so the recorded job is this owner's.
+        let source = ObjectUrl::of_entry(&entry);
+        let reader = self.for_object(Use::Read, &source, Some(recorded_job), grid_prefix)?;
+        let writer = self.for_object(Use::Write, &target, results_of, grid_prefix)?;
+
+        let (etag, head) = reader.inspect_recorded(&entry).await?;
+        let origin = origin_of(&head).unwrap_or(etag.trim_matches('"'));
+
+        Ok(CheckedOutput {
+            origin: origin.to_owned(),
+            executable: is_executable(head.metadata()),
+            entry,
+            etag,
+            reader,
+            target,
+            writer,
+        })
     }
 
     /// Reads a record; one that is missing or damaged is empty. Workers may not list the records, so S3 may answer 403

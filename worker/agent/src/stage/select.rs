@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use walkdir::WalkDir;
+use walkdir::{DirEntry, WalkDir};
 use worker_core::outputs::{self, Glob};
 
 use super::{ResolvedOutput, StageFailure, object::ObjectUrl, place};
@@ -51,41 +51,55 @@ pub(super) fn select(
     outputs: &[ResolvedOutput],
 ) -> Result<Vec<Selected>, StageFailure> {
     let mut all = Vec::new();
-    let mut taken = HashMap::new();
+    let mut paths_by_url = HashMap::new();
+
     for output in outputs {
-        let pattern = Pattern::parse(output)?;
-        let found = pattern.matches(directory)?;
+        let found = Pattern::parse(output)?.matches(directory)?;
         if found.is_empty() && !output.optional {
-            return Err(StageFailure::permanent(
-                &output.glob,
-                "no file matches this output",
-            ));
+            let what = "no file matches this output";
+            return Err(StageFailure::permanent(&output.glob, what));
         }
+
         for selected in found {
-            match taken.entry(selected.object.to_string()) {
-                Entry::Vacant(free) => {
-                    free.insert(selected.path.clone());
-                    all.push(selected);
-                }
-                // One output may name a directory, and another a file in it.
-                Entry::Occupied(other)
-                    if output.current_staging && *other.get() == selected.path => {}
-                Entry::Occupied(other) => {
-                    let what = format!(
-                        "both `{}` and `{}` would be stored there",
-                        other.get(),
-                        selected.path
-                    );
-                    return Err(StageFailure::permanent(other.key(), what));
-                }
+            let is_new = claim_url(&mut paths_by_url, &selected, output)?;
+            if is_new {
+                all.push(selected);
             }
         }
     }
+
     if all.len() > MAX_FILES {
         let what = format!("{} files; at most {MAX_FILES} are allowed", all.len());
         return Err(StageFailure::permanent("outputs", what));
     }
     Ok(all)
+}
+
+/// Reserves a file's URL for it. Returns false if the same file has it already, and fails if another one does.
+fn claim_url(
+    paths_by_url: &mut HashMap<String, String>,
+    selected: &Selected,
+    output: &ResolvedOutput,
+) -> Result<bool, StageFailure> {
+    let taken = match paths_by_url.entry(selected.object.to_string()) {
+        Entry::Occupied(taken) => taken,
+        Entry::Vacant(free) => {
+            free.insert(selected.path.clone());
+            return Ok(true);
+        }
+    };
+
+    // One output may name a directory, and another a file in it.
+    let other_path = taken.get();
+    if output.current_staging && *other_path == selected.path {
+        return Ok(false);
+    }
+
+    let what = format!(
+        "both `{other_path}` and `{}` would be stored there",
+        selected.path
+    );
+    Err(StageFailure::permanent(taken.key(), what))
 }
 
 /// Whether XML 1.0 allows a character (section 2.2 of the standard).
@@ -110,14 +124,14 @@ impl Pattern<'_> {
             return Ok(Vec::new());
         }
         self.check_link(directory, &root)?;
+
         let mut found = Vec::new();
-        // The depth of the link being followed, and the entries seen behind links: a few links can make a huge tree.
-        let mut link = usize::MAX;
-        let mut behind = 0;
+        let mut links = FollowedLinks::default();
         let mut walk = WalkDir::new(root)
             .follow_links(true)
             .sort_by_file_name()
             .into_iter();
+
         while let Some(entry) = walk.next() {
             let entry = match entry {
                 Ok(entry) => entry,
@@ -129,42 +143,56 @@ impl Pattern<'_> {
             let Ok(path) = entry.path().strip_prefix(directory) else {
                 continue;
             };
+
             let is_folder = entry.file_type().is_dir();
-            let is_wanted = if is_folder {
-                self.glob.reaches(path)
-            } else {
-                self.glob.names(path)
-            };
-            if !is_wanted || (entry.path_is_symlink() && is_image_link(entry.path())) {
+            if !self.wants(&entry, path) {
                 if is_folder {
                     walk.skip_current_dir();
                 }
                 continue;
             }
-            if entry.depth() <= link {
-                link = usize::MAX;
-            } else {
-                behind += 1;
-            }
+
+            links.visit(&entry);
             if entry.path_is_symlink() {
                 self.check_link(directory, entry.path())?;
                 if is_folder && holds_itself(entry.path()) {
                     walk.skip_current_dir();
                     continue;
                 }
-                link = link.min(entry.depth());
+                links.follow(&entry);
             }
-            if behind.max(found.len()) > MAX_FILES {
-                let what = format!(
-                    "too many files; at most {MAX_FILES} are allowed, those behind links included"
-                );
-                return Err(StageFailure::permanent(&self.output.glob, what));
-            }
+
+            self.check_count(links.entries_behind.max(found.len()))?;
             if entry.file_type().is_file() {
                 found.push(self.selected(path, entry.metadata().ok())?);
             }
         }
         Ok(found)
+    }
+
+    /// Whether the glob matches a file, or may match something below a folder. Links into an image are left out.
+    fn wants(&self, entry: &DirEntry, path: &Path) -> bool {
+        let fits_glob = if entry.file_type().is_dir() {
+            self.glob.reaches(path)
+        } else {
+            self.glob.names(path)
+        };
+        if !fits_glob {
+            return false;
+        }
+
+        let leads_into_image = entry.path_is_symlink() && is_image_link(entry.path());
+        !leads_into_image
+    }
+
+    fn check_count(&self, count: usize) -> Result<(), StageFailure> {
+        if count <= MAX_FILES {
+            return Ok(());
+        }
+
+        let what =
+            format!("too many files; at most {MAX_FILES} are allowed, those behind links included");
+        Err(StageFailure::permanent(&self.output.glob, what))
     }
 
     fn selected(&self, path: &Path, facts: Option<Metadata>) -> Result<Selected, StageFailure> {
@@ -231,6 +259,29 @@ impl Pattern<'_> {
             &name.to_string_lossy(),
             "is a link that leads nowhere; remove it, or create its target",
         ))
+    }
+}
+
+/// Counts the entries that a walk sees behind links, because a few links can make a huge tree.
+#[derive(Default)]
+struct FollowedLinks {
+    /// The depth of the outermost link that the walk is behind.
+    depth: Option<usize>,
+    entries_behind: usize,
+}
+
+impl FollowedLinks {
+    fn visit(&mut self, entry: &DirEntry) {
+        let is_behind_link = self.depth.is_some_and(|depth| entry.depth() > depth);
+        if is_behind_link {
+            self.entries_behind += 1;
+        } else {
+            self.depth = None;
+        }
+    }
+
+    fn follow(&mut self, link: &DirEntry) {
+        self.depth = self.depth.or(Some(link.depth()));
     }
 }
 

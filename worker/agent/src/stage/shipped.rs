@@ -119,39 +119,41 @@ impl Stage {
         let object = ObjectUrl::parse(url)?;
         let cached = ObjectUrl::parse(&stored.cache_key)?;
         let disk = |error: io::Error| StageFailure::of_disk(url, &error);
+
         // The key has the owner and the hash, so a cached archive needs no request.
-        let mut claim = self
-            .inner
-            .cache
-            .claim(&cached.bucket, &cached.key, "")
-            .await;
+        let cache = &self.inner.cache;
+        let mut claim = cache.claim(&cached.bucket, &cached.key, "").await;
         if let Some(path) = claim.file() {
             return files::open(&path).map_err(disk);
         }
+
         let file = Arc::new(claim.create(archive.size).map_err(disk)?);
         self.fetch_into(&object, stored.range.clone(), &file)
             .await?;
-        let read = Arc::clone(&file);
-        let hashed = spawn_blocking(move || {
-            let mut hasher = blake3::Hasher::new();
-            (&*read).rewind()?;
-            hasher.update_reader(&*read)?;
-            Ok::<_, io::Error>((hasher.finalize(), hasher.count()))
-        });
-        let (hash, size) = hashed
-            .await
-            .map_err(io::Error::other)
-            .flatten()
-            .map_err(disk)?;
-        if hash.as_bytes()[..] != archive.hash[..] || size != archive.size {
+
+        let is_intact = has_content_of(&file, archive).await.map_err(disk)?;
+        if !is_intact {
             return Err(StageFailure::permanent(
                 "its content on S3 doesn't match its hash",
                 url,
             ));
         }
-        claim
-            .keep(&file, size)
-            .and_then(|path| files::open(&path))
-            .map_err(disk)
+
+        let path = claim.keep(&file, archive.size).map_err(disk)?;
+        files::open(&path).map_err(disk)
     }
+}
+
+/// Whether a file has the archive's hash and size.
+async fn has_content_of(file: &Arc<File>, archive: &Archive) -> io::Result<bool> {
+    let file = Arc::clone(file);
+    let hashing = spawn_blocking(move || {
+        let mut hasher = blake3::Hasher::new();
+        (&*file).rewind()?;
+        hasher.update_reader(&*file)?;
+        Ok::<_, io::Error>((hasher.finalize(), hasher.count()))
+    });
+
+    let (hash, size) = hashing.await.map_err(io::Error::other).flatten()?;
+    Ok(hash.as_bytes()[..] == archive.hash[..] && size == archive.size)
 }

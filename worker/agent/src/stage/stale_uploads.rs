@@ -36,36 +36,38 @@ impl Stage {
         job: u64,
         grid_prefix: &str,
     ) {
-        let aborted = async {
-            for (output, former) in outputs
-                .iter()
-                .zip(former)
-                .filter(|(_, former)| !former.is_empty())
-            {
-                let keys = keys(selected, output, former);
-                if !keys.is_empty()
-                    && let Ok(prefix) = ObjectUrl::parse(former)
-                    && let Ok(stage) = self.for_object(
-                        Use::Write,
-                        &prefix,
-                        output.to_grid.then_some(job),
-                        grid_prefix,
-                    )
-                {
-                    stage
-                        .abort_left(former, |key: &str, id: &str| {
-                            keys.contains(key) && !own.contains(id)
-                        })
-                        .await;
+        let cleanup = async {
+            for (output, former) in outputs.iter().zip(former) {
+                let is_shared_with_others = former.is_empty();
+                if is_shared_with_others {
+                    continue;
                 }
+
+                let keys = keys(selected, output, former);
+                if keys.is_empty() {
+                    continue;
+                }
+
+                let results_of = output.to_grid.then_some(job);
+                let Some(stage) = self.writer_of(former, results_of, grid_prefix) else {
+                    continue;
+                };
+                let is_left = |key: &str, id: &str| keys.contains(key) && !own.contains(id);
+                stage.abort_left(former, is_left).await;
             }
         };
-        if tokio::time::timeout(CLEANUP_TIMEOUT, aborted)
-            .await
-            .is_err()
-        {
+
+        let finished = tokio::time::timeout(CLEANUP_TIMEOUT, cleanup).await;
+        if finished.is_err() {
             tracing::debug!("uploads of earlier attempts are left to the bucket's lifecycle rule");
         }
+    }
+
+    /// The stage that writes below a prefix; `None` if the task may not write there.
+    fn writer_of(&self, prefix: &str, results_of: Option<u64>, grid_prefix: &str) -> Option<Stage> {
+        let prefix = ObjectUrl::parse(prefix).ok()?;
+        self.for_object(Use::Write, &prefix, results_of, grid_prefix)
+            .ok()
     }
 
     /// Aborts the uploads below `prefix` that `is_left` selects by key and id, as far as S3 allows it within [`CLEANUP_TIMEOUT`].
@@ -86,8 +88,10 @@ impl Stage {
         prefix: &str,
         is_left: impl Fn(&str, &str) -> bool,
     ) -> Result<(), StageFailure> {
-        self.check_folder(Use::Write, &ObjectUrl::parse(prefix)?)?;
-        let ObjectUrl { bucket, key } = ObjectUrl::parse(prefix)?;
+        let place = ObjectUrl::parse(prefix)?;
+        self.check_folder(Use::Write, &place)?;
+        let ObjectUrl { bucket, key } = place;
+
         let mut key_marker = None;
         let mut upload_marker = None;
         for _ in 0..PAGES {
@@ -106,21 +110,24 @@ impl Stage {
                 }
                 Err(error) => return Err(StageFailure::of_request(prefix, &error)),
             };
+
             for upload in page.uploads() {
-                if let (Some(key), Some(upload_id)) = (upload.key(), upload.upload_id())
-                    && is_left(key, upload_id)
-                {
-                    self.abort(
-                        &ObjectUrl {
-                            bucket: bucket.clone(),
-                            key: key.to_owned(),
-                        },
-                        upload_id,
-                    )
-                    .await;
+                let (Some(key), Some(upload_id)) = (upload.key(), upload.upload_id()) else {
+                    continue;
+                };
+                if !is_left(key, upload_id) {
+                    continue;
                 }
+
+                let object = ObjectUrl {
+                    bucket: bucket.clone(),
+                    key: key.to_owned(),
+                };
+                self.abort(&object, upload_id).await;
             }
-            if !page.is_truncated().unwrap_or(false) {
+
+            let has_more = page.is_truncated().unwrap_or(false);
+            if !has_more {
                 return Ok(());
             }
             key_marker = page.next_key_marker().map(str::to_owned);

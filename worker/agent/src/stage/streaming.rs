@@ -9,6 +9,7 @@ use std::{
     collections::{BTreeSet, HashMap},
     fmt,
     fs::File,
+    ops::Range,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -187,56 +188,84 @@ impl Stage {
         stopped: &watch::Receiver<bool>,
     ) -> Result<ObservedFile, StageFailure> {
         let size = file.size;
-        let full = file.size / PART_LEN;
-        let rests = seen.as_ref().is_some_and(|seen| seen.size == size);
+        let has_stopped_growing = seen.as_ref().is_some_and(|seen| seen.size == size);
         let begun = seen
             .and_then(|seen| seen.begun)
             .filter(|begun| begun.executable == file.executable);
-        let sent = begun.as_ref().map_or(&[][..], |begun| &begun.parts);
-        let was_short = sent
-            .last()
-            .is_some_and(|(part, _)| (part.length as u64) < PART_LEN);
-        let first = sent.len() as u64 - u64::from(was_short && sent.len() as u64 <= full);
-        let due = first..if rests { size.div_ceil(PART_LEN) } else { full };
+
+        let due = due_parts(begun.as_ref(), size, has_stopped_growing);
         // The parts of a file that outgrows S3's number of parts have other borders.
-        if due.is_empty() || part_len(size) != PART_LEN || *stopped.borrow() {
+        let has_other_borders = part_len(size) != PART_LEN;
+        if due.is_empty() || has_other_borders || *stopped.borrow() {
             return Ok(ObservedFile { size, begun });
         }
-        let opened = open(&source.directory, &source.user, &file.path)
-            .ok()
-            .filter(|(_, now)| *now >= size);
-        let Some(opened) = opened.map(|(opened, _)| Arc::new(opened)) else {
+
+        let Some(opened) = source.open_unless_shrunk(file) else {
             return Ok(ObservedFile { size, begun });
         };
         let mut begun = match begun {
             Some(begun) => begun,
-            None => {
-                let results_of = file.to_grid.then_some(source.labels.job);
-                let stage =
-                    self.for_object(Use::Write, &file.object, results_of, &source.grid_prefix)?;
-                let upload = stage
-                    .begin_upload(&file.object, source.labels.with_mode(file.executable))
-                    .await?;
-                StartedUpload {
-                    upload,
-                    since: Instant::now(),
-                    executable: file.executable,
-                    parts: Vec::new(),
-                }
-            }
+            None => self.begin_streaming(source, file).await?,
         };
-        begun.parts.truncate(first as usize);
-        let due = stream::iter(due).take_while(|_| ready(!*stopped.borrow()));
-        let more: Vec<_> = due
+
+        begun.parts.truncate(due.start as usize);
+        let numbers = stream::iter(due).take_while(|_| ready(!*stopped.borrow()));
+        let sent: Vec<_> = numbers
             .map(|number| begun.part(&opened, size, number))
             .buffered(MAX_TRANSFERS)
             .try_collect()
             .await?;
-        begun.parts.extend(more);
+        begun.parts.extend(sent);
+
         Ok(ObservedFile {
             size,
             begun: Some(begun),
         })
+    }
+
+    async fn begin_streaming(
+        &self,
+        source: &Source,
+        file: &Selected,
+    ) -> Result<StartedUpload, StageFailure> {
+        let results_of = file.to_grid.then_some(source.labels.job);
+        let stage = self.for_object(Use::Write, &file.object, results_of, &source.grid_prefix)?;
+
+        let metadata = source.labels.with_mode(file.executable);
+        let upload = stage.begin_upload(&file.object, metadata).await?;
+
+        Ok(StartedUpload {
+            upload,
+            since: Instant::now(),
+            executable: file.executable,
+            parts: Vec::new(),
+        })
+    }
+}
+
+/// The numbers of the parts to send now of a file with `size` bytes.
+fn due_parts(begun: Option<&StartedUpload>, size: u64, has_stopped_growing: bool) -> Range<u64> {
+    let full_count = size / PART_LEN;
+    let end = if has_stopped_growing {
+        size.div_ceil(PART_LEN)
+    } else {
+        full_count
+    };
+
+    let Some(begun) = begun else {
+        return 0..end;
+    };
+    let Some((last, _)) = begun.parts.last() else {
+        return 0..end;
+    };
+
+    let sent_count = begun.parts.len() as u64;
+    let was_short = (last.length as u64) < PART_LEN;
+    let is_full_now = sent_count <= full_count;
+    if was_short && is_full_now {
+        sent_count - 1..end
+    } else {
+        sent_count..end
     }
 }
 
@@ -250,6 +279,12 @@ impl Source {
                 .take(MAX_FILES)
                 .collect(),
         )
+    }
+
+    /// Opens a file, unless it has gone or shrunk since the scan.
+    fn open_unless_shrunk(&self, file: &Selected) -> Option<Arc<File>> {
+        let (opened, size_now) = open(&self.directory, &self.user, &file.path).ok()?;
+        (size_now >= file.size).then(|| Arc::new(opened))
     }
 }
 

@@ -1,10 +1,12 @@
 //! One file from the web into the cache. Its checksum is its version: a cached file costs no request.
 
-use std::{io, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
+use std::{fs::File, io, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
 use aws_smithy_checksums::ChecksumAlgorithm;
+use bytes::Bytes;
 use futures::FutureExt;
-use millgrid_http::download::{DownloadError, Options};
+use millgrid_http::download::{Download, DownloadError, Options};
+use tokio::task::spawn_blocking;
 
 use super::{
     Stage, StageFailure,
@@ -56,66 +58,85 @@ impl Stage {
         let (url, expected) = proto::web::split(source)
             .ok_or_else(|| StageFailure::permanent(name, proto::web::HINT))?;
         let expected = expected.to_ascii_lowercase();
+
         // The URL is part of the key, so that knowing the checksum of another user's file is not enough to get it.
-        let mut claim = self.inner.cache.claim("", url, &expected).await;
+        let cache = &self.inner.cache;
+        let mut claim = cache.claim("", url, &expected).await;
         if let Some(file) = claim.file() {
             return Ok((claim, file));
         }
-        let at_once = downloads.acquire().now_or_never();
-        let _connection = if let Some(connection) = at_once {
+
+        let free_connection = downloads.acquire().now_or_never();
+        let _connection = if let Some(connection) = free_connection {
             connection
         } else {
             // The claim is given up meanwhile: another owner may want the same file, and have a connection free.
             drop(claim);
             let connection = downloads.acquire().await;
-            claim = self.inner.cache.claim("", url, &expected).await;
+
+            claim = cache.claim("", url, &expected).await;
             if let Some(file) = claim.file() {
                 return Ok((claim, file));
             }
             connection
         };
-        let disk = |error: io::Error| StageFailure::of_disk(name, &error);
-        let mut download = self
-            .inner
-            .input_servers
-            .get(url, self.inner.cache.limit, Options::default())
-            .await?;
-        let mut transfer = Transfer::start(download.length().unwrap_or_default());
-        // Space is reserved for the bytes that arrive, since the announced length can't be trusted.
-        let file = Arc::new(claim.create(0).map_err(disk)?);
-        let mut size = 0;
-        while let Some(bytes) = download.more().await? {
-            let file = Arc::clone(&file);
-            let offset = size;
-            let length = bytes.len() as u64;
-            size += length;
-            spare_space::take(length).map_err(disk)?;
-            claim.reserve(size);
-            transfer.add(length);
-            let write =
-                move || check_space(&file, length).and_then(|()| file.write_all_at(&bytes, offset));
-            tokio::task::spawn_blocking(write)
-                .await
-                .map_err(io::Error::other)
-                .and_then(|done| done)
-                .map_err(disk)?;
-        }
-        let read = Arc::clone(&file);
-        let found =
-            tokio::task::spawn_blocking(move || digest(&read, ChecksumAlgorithm::Sha256)).await;
-        let found = found
-            .map_err(io::Error::other)
-            .and_then(|found| found)
-            .map_err(disk)?;
-        let found: String = hex::encode(found);
-        if found != expected {
-            let mismatch = format!("its sha256 is {found}, but the job expects {expected}");
-            return Err(StageFailure::permanent(name, mismatch).into());
-        }
-        let path = claim.keep(&file, size).map_err(disk)?;
-        transfer.finish();
+
+        let servers = &self.inner.input_servers;
+        let mut download = servers.get(url, cache.limit, Options::default()).await?;
+        let path = store(&mut download, &mut claim, name, &expected).await?;
         Ok((claim, path))
     }
+}
+
+/// Writes a download into the cache, and keeps it if it has the `expected` SHA-256.
+async fn store(
+    download: &mut Download,
+    claim: &mut Claim<'_>,
+    name: &str,
+    expected: &str,
+) -> Result<PathBuf, WebError> {
+    let disk = |error: io::Error| StageFailure::of_disk(name, &error);
+    let mut transfer = Transfer::start(download.length().unwrap_or_default());
+
+    // Space is reserved for the bytes that arrive, since the announced length can't be trusted.
+    let file = Arc::new(claim.create(0).map_err(disk)?);
+    let mut size = 0;
+    while let Some(bytes) = download.more().await? {
+        let offset = size;
+        let length = bytes.len() as u64;
+        size += length;
+
+        spare_space::take(length).map_err(disk)?;
+        claim.reserve(size);
+        transfer.add(length);
+        write_at(&file, bytes, offset).await.map_err(disk)?;
+    }
+
+    let found = sha256_of(&file).await.map_err(disk)?;
+    if found != expected {
+        let mismatch = format!("its sha256 is {found}, but the job expects {expected}");
+        return Err(StageFailure::permanent(name, mismatch).into());
+    }
+
+    let path = claim.keep(&file, size).map_err(disk)?;
+    transfer.finish();
+    Ok(path)
+}
+
+async fn write_at(file: &Arc<File>, bytes: Bytes, offset: u64) -> io::Result<()> {
+    let file = Arc::clone(file);
+    let writing = spawn_blocking(move || {
+        check_space(&file, bytes.len() as u64)?;
+        file.write_all_at(&bytes, offset)
+    });
+    writing.await.map_err(io::Error::other)?
+}
+
+/// The SHA-256 of a file, in lower-case hex.
+async fn sha256_of(file: &Arc<File>) -> io::Result<String> {
+    let file = Arc::clone(file);
+    let hashing = spawn_blocking(move || digest(&file, ChecksumAlgorithm::Sha256));
+    hashing.await.map_err(io::Error::other)?.map(hex::encode)
 }
 
 /// A source as messages name it: without a user and a password, and without its query, which may be a signature.

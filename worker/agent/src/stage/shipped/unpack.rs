@@ -71,6 +71,16 @@ pub(super) fn is_permanent(error: &io::Error) -> bool {
     ) || error.raw_os_error() == Some(libc::ELOOP)
 }
 
+/// Adds an entry's name to its error. A permanent error stays permanent.
+fn entry_error(name: &Path, error: &io::Error) -> io::Error {
+    let kind = if is_permanent(error) {
+        ErrorKind::InvalidData
+    } else {
+        error.kind()
+    };
+    io::Error::new(kind, format!("can't unpack `{}`: {error}", name.display()))
+}
+
 struct Target<'a> {
     wanted: &'a Weak<()>,
     /// The modification time of every file, so that `make` finds none newer than another.
@@ -96,39 +106,34 @@ impl<'a> Target<'a> {
         let mut long_name = None;
         let mut long_link = None;
         let mut count = 0;
+
         // Long names are read here, because the library would load one of any length into memory.
         for entry in tar.entries()?.raw(true) {
             let mut entry = entry.map_err(malformed)?;
-            match entry.header().entry_type() {
-                EntryType::GNULongName if long_name.is_none() => {
-                    long_name = Some(long_text(&mut entry)?)
-                }
-                EntryType::GNULongLink if long_link.is_none() => {
-                    long_link = Some(long_text(&mut entry)?)
-                }
-                _ if count == ARCHIVE_ENTRIES => {
-                    return Err(invalid(format!("it has more than {count} entries")));
-                }
-                _ => {
-                    count += 1;
-                    let name = long_name
-                        .take()
-                        .unwrap_or_else(|| entry.header().path_bytes().into_owned());
-                    let name = Path::new(OsStr::from_bytes(&name));
-                    self.entry(&mut entry, root, name, long_link.take())
-                        .map_err(|error| {
-                            let kind = if is_permanent(&error) {
-                                ErrorKind::InvalidData
-                            } else {
-                                error.kind()
-                            };
-                            io::Error::new(
-                                kind,
-                                format!("can't unpack `{}`: {error}", name.display()),
-                            )
-                        })?;
-                }
+
+            // A long name or link target comes as an entry of its own, before the one that it belongs to.
+            let kind = entry.header().entry_type();
+            if kind == EntryType::GNULongName && long_name.is_none() {
+                long_name = Some(long_text(&mut entry)?);
+                continue;
             }
+            if kind == EntryType::GNULongLink && long_link.is_none() {
+                long_link = Some(long_text(&mut entry)?);
+                continue;
+            }
+
+            if count == ARCHIVE_ENTRIES {
+                return Err(invalid(format!("it has more than {count} entries")));
+            }
+            count += 1;
+
+            let name = match long_name.take() {
+                Some(name) => name,
+                None => entry.header().path_bytes().into_owned(),
+            };
+            let name = Path::new(OsStr::from_bytes(&name));
+            self.entry(&mut entry, root, name, long_link.take())
+                .map_err(|error| entry_error(name, &error))?;
         }
         Ok(())
     }
