@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -248,67 +249,27 @@ fn check(written: Keys) -> Result<Config, Problem> {
     let images = downloads::images(&written, store_mib)?;
     let input_servers = downloads::inputs(&written)?;
     let outage_timeout = outage_timeout(written.outage_timeout.as_deref())?;
-    let endpoints = written
-        .endpoints
-        .filter(|all| !all.is_empty())
-        .ok_or(Problem::Missing("endpoints"))?;
-    if let Some(odd) = endpoints.iter().find(|url| !url.starts_with("https://")) {
-        let problem = format!("`{odd}` is not an HTTPS URL; write e.g. `https://127.0.0.1:7070`");
-        return Err(Problem::Value {
-            key: "endpoints",
-            problem,
-        });
-    }
-    if let Some(address) = written
-        .address
-        .filter(|address| address.is_unspecified() || address.is_multicast())
-    {
-        let problem = format!(
-            "other workers can't connect to `{address}`; write one of this machine's addresses"
-        );
-        return Err(Problem::Value {
-            key: "address",
-            problem,
-        });
-    }
-    let state_dir = make(
-        "state_dir",
-        written.state_dir.ok_or(Problem::Missing("state_dir"))?,
-    )?;
+
+    let endpoints = check_endpoints(written.endpoints)?;
+    check_address(written.address)?;
+
+    let state_dir = written.state_dir.ok_or(Problem::Missing("state_dir"))?;
+    let state_dir = make("state_dir", state_dir)?;
     check_executable(&state_dir)?;
-    let scratch = make(
-        "scratch",
-        written.scratch.unwrap_or_else(|| state_dir.join("scratch")),
-    )?;
-    let task_users =
-        TaskUsers::read(written.task_users.as_deref()).map_err(|problem| Problem::Value {
-            key: "task_users",
-            problem,
-        })?;
-    let task_accounts = task_accounts(&written.task_accounts.unwrap_or_default(), task_users)?;
+    let scratch = written.scratch.unwrap_or_else(|| state_dir.join("scratch"));
+    let scratch = make("scratch", scratch)?;
     let secrets_dir = written.secrets_dir.unwrap_or_else(|| SECRETS.into());
-    if task_users != TaskUsers::Worker {
+
+    let task_users = task_users(written.task_users.as_deref())?;
+    let task_accounts = task_accounts(&written.task_accounts.unwrap_or_default(), task_users)?;
+    if task_users == TaskUsers::Worker {
+        refuse_required_sandbox(&sandbox)?;
+    } else {
         check_mounts(&images.mounts, [&state_dir, &secrets_dir])?;
         check_ways(&state_dir, &scratch)?;
-    } else if sandbox.is_required() {
-        let key = if sandbox.mode == SandboxMode::Required {
-            "sandbox"
-        } else {
-            "sandbox_network"
-        };
-        let problem = "a sandbox needs a user for each task; start the worker as root, without `task_users = \"none\"`";
-        return Err(Problem::Value {
-            key,
-            problem: problem.to_owned(),
-        });
     }
-    let cpus = written.cpus.unwrap_or_else(machine::cpus);
-    if !(0.001..=1e6).contains(&cpus) {
-        return Err(Problem::Value {
-            key: "cpus",
-            problem: format!("{cpus} is not between 0.001 and 1000000"),
-        });
-    }
+
+    let cpu_milli = cpu_milli(written.cpus)?;
     let memory_mib = match written.memory {
         Some(text) => mib("memory", &text)?,
         None => machine::memory_mib(),
@@ -317,44 +278,20 @@ fn check(written: Keys) -> Result<Config, Problem> {
         Some(text) => mib("scratch_size", &text)? / 1024,
         None => machine::free_disk_gib(&scratch),
     };
+
     let cert_pem = pem("cert", written.cert.clone())?;
-    let certified = Certificate::read(&cert_pem)
-        .map_err(|problem| Problem::Value {
-            key: "cert",
-            problem: problem.to_owned(),
-        })?
-        .name;
-    if let Some(name) = written.name.filter(|name| *name != certified) {
-        let problem = format!(
-            "it is `{name}`, but the certificate belongs to `{certified}`; remove `name`, or issue \
-                               a certificate with `millgrid cluster issue-cert`"
-        );
-        return Err(Problem::Value {
-            key: "name",
-            problem,
-        });
-    }
-    let file = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
+    let name = certified_name(&cert_pem, written.name)?;
     let files = joining::Files {
-        ca: file(&written.ca),
-        cert: file(&written.cert),
-        key: file(&written.key),
+        ca: written.ca.clone().unwrap_or_default(),
+        cert: written.cert.unwrap_or_default(),
+        key: written.key.clone().unwrap_or_default(),
     };
-    let expected_gpus = written.expected_gpus.unwrap_or(0);
-    if expected_gpus > proto::limits::GPUS {
-        return Err(Problem::Value {
-            key: "expected_gpus",
-            problem: format!("{expected_gpus} is more than {}", proto::limits::GPUS),
-        });
-    }
-    let inventory = if written.gpus == Some(0) {
-        Inventory::default()
-    } else {
-        Inventory::open(&state_dir, expected_gpus)
-    };
+
+    let inventory = gpu_inventory(written.gpus, written.expected_gpus, &state_dir)?;
+
     Ok(Config {
         files,
-        name: certified,
+        name,
         is_container: written.container,
         pool: written.pool.unwrap_or_else(|| "local".to_owned()),
         endpoints,
@@ -373,7 +310,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
         secrets_dir,
         parameters: Arc::new(Parameters::new(written.s3_region.clone())),
         capacity: Capacity {
-            cpu_milli: (cpus * 1000.0).round() as u64,
+            cpu_milli,
             memory_mib,
             gpus: written.gpus.unwrap_or_else(|| inventory.slots()),
             scratch_gib,
@@ -392,6 +329,119 @@ fn check(written: Keys) -> Result<Config, Problem> {
         outage_timeout,
         log: written.log.unwrap_or_default(),
     })
+}
+
+fn check_endpoints(endpoints: Option<Vec<String>>) -> Result<Vec<String>, Problem> {
+    let endpoints = endpoints.unwrap_or_default();
+    if endpoints.is_empty() {
+        return Err(Problem::Missing("endpoints"));
+    }
+
+    if let Some(odd) = endpoints.iter().find(|url| !url.starts_with("https://")) {
+        let problem = format!("`{odd}` is not an HTTPS URL; write e.g. `https://127.0.0.1:7070`");
+        return Err(Problem::Value {
+            key: "endpoints",
+            problem,
+        });
+    }
+    Ok(endpoints)
+}
+
+fn check_address(address: Option<IpAddr>) -> Result<(), Problem> {
+    let Some(address) = address else {
+        return Ok(());
+    };
+
+    if address.is_unspecified() || address.is_multicast() {
+        let problem = format!(
+            "other workers can't connect to `{address}`; write one of this machine's addresses"
+        );
+        return Err(Problem::Value {
+            key: "address",
+            problem,
+        });
+    }
+    Ok(())
+}
+
+fn task_users(text: Option<&str>) -> Result<TaskUsers, Problem> {
+    TaskUsers::read(text).map_err(|problem| Problem::Value {
+        key: "task_users",
+        problem,
+    })
+}
+
+/// Fails if the settings require a sandbox, which tasks that run as the worker can't have.
+fn refuse_required_sandbox(sandbox: &SandboxSettings) -> Result<(), Problem> {
+    if !sandbox.is_required() {
+        return Ok(());
+    }
+
+    let key = if sandbox.mode == SandboxMode::Required {
+        "sandbox"
+    } else {
+        "sandbox_network"
+    };
+    let problem = "a sandbox needs a user for each task; start the worker as root, without `task_users = \"none\"`";
+    Err(Problem::Value {
+        key,
+        problem: problem.to_owned(),
+    })
+}
+
+/// The configured CPUs, or else the machine's, in thousandths.
+fn cpu_milli(cpus: Option<f64>) -> Result<u64, Problem> {
+    let cpus = cpus.unwrap_or_else(machine::cpus);
+    if !(0.001..=1e6).contains(&cpus) {
+        return Err(Problem::Value {
+            key: "cpus",
+            problem: format!("{cpus} is not between 0.001 and 1000000"),
+        });
+    }
+    Ok((cpus * 1000.0).round() as u64)
+}
+
+/// The worker's name in its certificate. A configured name must be the same.
+fn certified_name(cert_pem: &str, configured: Option<String>) -> Result<String, Problem> {
+    let certificate = Certificate::read(cert_pem).map_err(|problem| Problem::Value {
+        key: "cert",
+        problem: problem.to_owned(),
+    })?;
+    let certified = certificate.name;
+
+    if let Some(name) = configured
+        && name != certified
+    {
+        let problem = format!(
+            "it is `{name}`, but the certificate belongs to `{certified}`; remove `name`, or issue \
+             a certificate with `millgrid cluster issue-cert`"
+        );
+        return Err(Problem::Value {
+            key: "name",
+            problem,
+        });
+    }
+    Ok(certified)
+}
+
+/// The machine's GPUs. With `gpus = 0` they aren't looked for.
+fn gpu_inventory(
+    offered: Option<u32>,
+    expected: Option<u32>,
+    state_dir: &Path,
+) -> Result<Inventory, Problem> {
+    let expected = expected.unwrap_or(0);
+    if expected > proto::limits::GPUS {
+        return Err(Problem::Value {
+            key: "expected_gpus",
+            problem: format!("{expected} is more than {}", proto::limits::GPUS),
+        });
+    }
+
+    if offered == Some(0) {
+        return Ok(Inventory::default());
+    }
+    Ok(Inventory::open(state_dir, expected))
 }
 
 /// The labels given, and those that every worker knows of itself.

@@ -10,6 +10,7 @@ use std::{
 use anyhow::Context;
 use tokio::{runtime::Handle, sync::mpsc};
 use worker_core::{Core, Settings};
+use worker_keeper::protocol::Sandbox;
 
 use super::{Agent, Event, contact::OldKeeper, logs, mount_labels};
 use crate::{
@@ -63,38 +64,15 @@ pub(super) fn open(
     fork_server::sweep(&config.state_dir)
         .context("can't remove the files of former fork servers")?;
 
-    let mut users = Users::open(&config).context(
-        "can't run tasks as separate users; set `task_users = \"none\"` to run them as the worker",
-    )?;
-    let accounts = users
-        .as_ref()
-        .map(|users| Accounts::open(config.task_accounts.clone(), users.range()))
-        .transpose()
-        .context("can't look up the accounts of `task_accounts`")?;
-    // Scripts and inputs may hold secrets of their submitters.
-    files::keep_private(&config.state_dir, users.is_some())
-        .context("can't restrict access to the state directory")?;
-    let sandbox = sandbox::open(&mut config, users.as_ref().map(Users::range)).context(
-        "this machine doesn't allow the sandbox that `sandbox` or `sandbox_network` requires",
-    )?;
-
-    let (environments, build_steps) = Environments::open(&mut config, sandbox.clone())
+    let mut isolation = Isolation::open(&mut config)?;
+    let (environments, build_steps) = Environments::open(&mut config, isolation.sandbox.clone())
         .context("can't open the store of Python environments")?;
-    let any_user = users.as_ref().map_or(0, |users| users.range().first);
-    let images = Images::open(&mut config, sandbox.as_ref(), any_user)
+    let any_user = isolation.any_user();
+    let images = Images::open(&mut config, isolation.sandbox.as_ref(), any_user)
         .context("can't open the image store")?;
     let programs = Programs::open(&mut config);
-    for label in [
-        proto::results::LABEL,
-        proto::inputs::LABEL,
-        proto::stall::LABEL,
-    ] {
-        config.labels.insert(label.to_owned(), "on".to_owned());
-    }
-
-    if let Some(users) = &mut users {
-        users.survey(sandbox.as_ref().map(|sandbox| sandbox.writable.as_slice()));
-    }
+    add_feature_labels(&mut config);
+    isolation.survey_users();
 
     let jitter = jitter_of(&config.name);
     let (events, incoming) = mpsc::unbounded_channel();
@@ -113,7 +91,7 @@ pub(super) fn open(
         credentials::Endpoint::new(secrets, stage.clone(), Arc::clone(&grid), events.clone());
 
     let agent = Agent {
-        credentials: TaskCredentials::new(&config, sandbox.as_ref(), endpoint),
+        credentials: TaskCredentials::new(&config, isolation.sandbox.as_ref(), endpoint),
         left_logs: logs::by_attempt(&leftovers),
         leftovers,
         destinations: Arc::new(Destinations::new(stage.clone(), Arc::clone(&grid))),
@@ -143,9 +121,9 @@ pub(super) fn open(
         core: Core::new(core_settings(&config, jitter)?),
         grid,
         launcher: Launcher::new(&config, secrets),
-        users,
-        accounts,
-        sandbox,
+        users: isolation.users,
+        accounts: isolation.accounts,
+        sandbox: isolation.sandbox,
         images: Arc::new(images),
         environments: Arc::new(environments),
         programs,
@@ -174,6 +152,62 @@ pub(super) fn open(
         incoming,
         agent,
     })
+}
+
+/// The means by which tasks are kept apart. Each is `None` if this worker runs without it.
+struct Isolation {
+    sandbox: Option<Sandbox>,
+    accounts: Option<Arc<Accounts>>,
+    users: Option<Users>,
+}
+
+impl Isolation {
+    fn open(config: &mut Config) -> anyhow::Result<Self> {
+        let hint = "set `task_users = \"none\"` to run them as the worker";
+        let users = Users::open(config)
+            .with_context(|| format!("can't run tasks as separate users; {hint}"))?;
+        let accounts = users
+            .as_ref()
+            .map(|users| Accounts::open(config.task_accounts.clone(), users.range()))
+            .transpose()
+            .context("can't look up the accounts of `task_accounts`")?;
+
+        // Scripts and inputs may hold secrets of their submitters.
+        files::keep_private(&config.state_dir, users.is_some())
+            .context("can't restrict access to the state directory")?;
+        let sandbox = sandbox::open(config, users.as_ref().map(Users::range)).context(
+            "this machine doesn't allow the sandbox that `sandbox` or `sandbox_network` requires",
+        )?;
+
+        Ok(Self {
+            sandbox,
+            accounts,
+            users,
+        })
+    }
+
+    /// The id of one of the tasks' users; 0 if tasks run as the worker.
+    fn any_user(&self) -> u32 {
+        self.users.as_ref().map_or(0, |users| users.range().first)
+    }
+
+    fn survey_users(&mut self) {
+        if let Some(users) = &mut self.users {
+            let sandbox = self.sandbox.as_ref();
+            users.survey(sandbox.map(|sandbox| sandbox.writable.as_slice()));
+        }
+    }
+}
+
+/// Adds the labels of the features that every worker of this release has.
+fn add_feature_labels(config: &mut Config) {
+    for label in [
+        proto::results::LABEL,
+        proto::inputs::LABEL,
+        proto::stall::LABEL,
+    ] {
+        config.labels.insert(label.to_owned(), "on".to_owned());
+    }
 }
 
 /// A number that differs between workers and stays the same across restarts.

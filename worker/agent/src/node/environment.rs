@@ -17,70 +17,15 @@ pub fn variables(
     bin: &Path,
     is_alias: bool,
 ) -> Vec<Bytes> {
-    let Node {
-        spec,
-        rank,
-        start,
-        place,
-        ..
-    } = node;
-    let text = |path: &Path| path.to_string_lossy().into_owned();
-    let hosts = text(&folder.join(HOSTS));
-    let mpich_hosts = text(&folder.join(MPICH_HOSTS));
-    let rsh = text(&bin.join(RSH));
-    let procs = proto::gang::procs_of(spec);
-    let threads = (launch.resources.cpu_milli / 1000 / u64::from(procs))
-        .max(1)
-        .to_string();
-    let [nodes, rank, procs, port] =
-        [spec.nodes, *rank, procs, start.port].map(|number| number.to_string());
-    let addresses = start.addresses.join(",");
-    let first = start.addresses.first().map_or("", String::as_str);
-    let always: &[(&str, &str)] = &[
-        ("MILLGRID_NODES", &nodes),
-        ("MILLGRID_NODE_RANK", &rank),
-        ("MILLGRID_NODE_ADDRESSES", &addresses),
-        ("MILLGRID_PROCS", &procs),
-        ("MILLGRID_INTERFACE", &place.interface),
-        ("MILLGRID_HOSTFILE", &hosts),
-        ("MILLGRID_RSH", &rsh),
-        ("NODE_RANK", &rank),
-        ("MASTER_ADDR", first),
-        ("MASTER_PORT", &port),
-        ("OMP_NUM_THREADS", &threads),
-        // PyTorch. Gloo would otherwise use the address of the host name, which is often a loopback address.
-        ("PET_NNODES", &nodes),
-        ("PET_NODE_RANK", &rank),
-        ("PET_NPROC_PER_NODE", &procs),
-        ("PET_MASTER_ADDR", first),
-        ("PET_MASTER_PORT", &port),
-        ("GLOO_SOCKET_IFNAME", &place.interface),
-        ("NCCL_SOCKET_IFNAME", &place.interface),
-        // Open MPI 4. It must ignore the variables of `sbatch`, and must not bind ranks to cores that other tasks use.
-        ("OMPI_MCA_plm", "rsh"),
-        ("OMPI_MCA_ras", "^slurm"),
-        ("OMPI_MCA_plm_rsh_agent", &rsh),
-        ("OMPI_MCA_plm_rsh_no_tree_spawn", "1"),
-        ("OMPI_MCA_orte_default_hostfile", &hosts),
-        ("OMPI_MCA_hwloc_base_binding_policy", "none"),
-        // Open MPI 5.
-        ("PRTE_MCA_plm", "ssh"),
-        ("PRTE_MCA_ras", "^slurm"),
-        ("PRTE_MCA_plm_ssh_agent", &rsh),
-        ("PRTE_MCA_plm_ssh_no_tree_spawn", "1"),
-        ("PRTE_MCA_prte_default_hostfile", &hosts),
-        ("PRTE_MCA_hwloc_default_binding_policy", "none"),
-        // MPICH. By default it would give every rank the token and `TMPDIR` of node 0.
-        ("HYDRA_LAUNCHER", "rsh"),
-        ("HYDRA_LAUNCHER_EXEC", &rsh),
-        ("HYDRA_HOST_FILE", &mpich_hosts),
-        ("HYDRA_ENV", "none"),
-    ];
-    let mut all = always.to_vec();
-    if procs == "1" {
+    let spec = node.spec;
+    let values = Values::new(node, launch, folder, bin);
+    let mut all = values.common_variables();
+
+    let has_one_process = proto::gang::procs_of(spec) == 1;
+    if has_one_process {
         all.extend([
-            ("RANK", rank.as_str()),
-            ("WORLD_SIZE", nodes.as_str()),
+            ("RANK", values.rank.as_str()),
+            ("WORLD_SIZE", values.nodes.as_str()),
             ("LOCAL_RANK", "0"),
         ]);
     }
@@ -97,25 +42,118 @@ pub fn variables(
     }
     if spec.env.contains_key("SLURM_NNODES") {
         all.extend([
-            ("SLURM_JOB_NODELIST", addresses.as_str()),
-            ("SLURM_NODELIST", addresses.as_str()),
+            ("SLURM_JOB_NODELIST", values.addresses.as_str()),
+            ("SLURM_NODELIST", values.addresses.as_str()),
         ]);
     }
-    all.retain(|(name, _)| !spec.env.contains_key(*name) && !spec.secrets.contains_key(*name));
-    let mut entries: Vec<Bytes> = all
-        .into_iter()
-        .map(|(name, value)| format!("{name}={value}").into())
-        .collect();
+
+    let mut entries = Vec::new();
+    for (name, value) in all {
+        let is_set_by_job = spec.env.contains_key(name) || spec.secrets.contains_key(name);
+        if !is_set_by_job {
+            entries.push(Bytes::from(format!("{name}={value}")));
+        }
+    }
+    entries.push(path_entry(launch, bin));
+    entries
+}
+
+/// The facts about a node and its job, as the values of variables.
+struct Values<'a> {
+    nodes: String,
+    rank: String,
+    procs: String,
+    threads: String,
+    addresses: String,
+    first_address: &'a str,
+    port: String,
+    interface: &'a str,
+    hosts: String,
+    mpich_hosts: String,
+    rsh: String,
+}
+
+impl<'a> Values<'a> {
+    fn new(node: &Node<'a>, launch: &Launch, folder: &Path, bin: &Path) -> Self {
+        let text = |path: &Path| path.to_string_lossy().into_owned();
+        let start = node.start;
+        let place = node.place;
+
+        let procs = proto::gang::procs_of(node.spec);
+        let cpus = launch.resources.cpu_milli / 1000;
+        let threads = (cpus / u64::from(procs)).max(1);
+
+        Self {
+            nodes: node.spec.nodes.to_string(),
+            rank: node.rank.to_string(),
+            procs: procs.to_string(),
+            threads: threads.to_string(),
+            addresses: start.addresses.join(","),
+            first_address: start.addresses.first().map_or("", String::as_str),
+            port: start.port.to_string(),
+            interface: &place.interface,
+            hosts: text(&folder.join(HOSTS)),
+            mpich_hosts: text(&folder.join(MPICH_HOSTS)),
+            rsh: text(&bin.join(RSH)),
+        }
+    }
+
+    /// The variables that the nodes of every job get.
+    fn common_variables(&self) -> Vec<(&str, &str)> {
+        let variables: &[(&str, &str)] = &[
+            ("MILLGRID_NODES", &self.nodes),
+            ("MILLGRID_NODE_RANK", &self.rank),
+            ("MILLGRID_NODE_ADDRESSES", &self.addresses),
+            ("MILLGRID_PROCS", &self.procs),
+            ("MILLGRID_INTERFACE", self.interface),
+            ("MILLGRID_HOSTFILE", &self.hosts),
+            ("MILLGRID_RSH", &self.rsh),
+            ("NODE_RANK", &self.rank),
+            ("MASTER_ADDR", self.first_address),
+            ("MASTER_PORT", &self.port),
+            ("OMP_NUM_THREADS", &self.threads),
+            // PyTorch. Gloo would otherwise use the address of the host name, which is often a loopback address.
+            ("PET_NNODES", &self.nodes),
+            ("PET_NODE_RANK", &self.rank),
+            ("PET_NPROC_PER_NODE", &self.procs),
+            ("PET_MASTER_ADDR", self.first_address),
+            ("PET_MASTER_PORT", &self.port),
+            ("GLOO_SOCKET_IFNAME", self.interface),
+            ("NCCL_SOCKET_IFNAME", self.interface),
+            // Open MPI 4. It must ignore the variables of `sbatch`, and must not bind ranks to cores that other tasks use.
+            ("OMPI_MCA_plm", "rsh"),
+            ("OMPI_MCA_ras", "^slurm"),
+            ("OMPI_MCA_plm_rsh_agent", &self.rsh),
+            ("OMPI_MCA_plm_rsh_no_tree_spawn", "1"),
+            ("OMPI_MCA_orte_default_hostfile", &self.hosts),
+            ("OMPI_MCA_hwloc_base_binding_policy", "none"),
+            // Open MPI 5.
+            ("PRTE_MCA_plm", "ssh"),
+            ("PRTE_MCA_ras", "^slurm"),
+            ("PRTE_MCA_plm_ssh_agent", &self.rsh),
+            ("PRTE_MCA_plm_ssh_no_tree_spawn", "1"),
+            ("PRTE_MCA_prte_default_hostfile", &self.hosts),
+            ("PRTE_MCA_hwloc_default_binding_policy", "none"),
+            // MPICH. By default it would give every rank the token and `TMPDIR` of node 0.
+            ("HYDRA_LAUNCHER", "rsh"),
+            ("HYDRA_LAUNCHER_EXEC", &self.rsh),
+            ("HYDRA_HOST_FILE", &self.mpich_hosts),
+            ("HYDRA_ENV", "none"),
+        ];
+        variables.to_vec()
+    }
+}
+
+/// The task's `PATH`, with `bin` at its end.
+fn path_entry(launch: &Launch, bin: &Path) -> Bytes {
     let path = launch
         .variable("PATH")
         .filter(|path| !path.is_empty())
         .unwrap_or(b"/usr/bin:/bin");
-    entries.push(
-        [b"PATH=".as_slice(), path, b":", text(bin).as_bytes()]
-            .concat()
-            .into(),
-    );
-    entries
+    let bin = bin.to_string_lossy();
+
+    let entry = [b"PATH=".as_slice(), path, b":", bin.as_bytes()].concat();
+    entry.into()
 }
 
 /// A line for each address, with its number of processes. Workers may share an address, and Open MPI refuses one that is
