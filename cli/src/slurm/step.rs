@@ -70,6 +70,10 @@ const VARIABLES: &str = "chdir=SLURM_REMOTE_CWD chdir=SLURM_WORKING_DIR \
 const JOB_VARIABLES: &str = "mem=SLURM_MEM_PER_NODE nodes=SLURM_JOB_NUM_NODES nodes=SLURM_NNODES \
     ntasks=SLURM_NPROCS ntasks=SLURM_NTASKS";
 
+/// The script of a new job that runs its arguments as a single process.
+const SINGLE_PROCESS_SCRIPT: &str =
+    "#!/bin/sh\nexport SLURM_NTASKS=1 SLURM_NPROCS=1\nexec \"$@\"\n";
+
 /// The result of trying to run a step.
 pub enum StepOutcome {
     /// The step ran, and ended with this exit code.
@@ -123,14 +127,10 @@ fn start(mut given: ParsedArgs) -> Result<u8, Failure> {
     let allocation = Allocation::of_environment();
     // The locks mark the step's nodes as busy until it ends.
     let (layout, locks) = allocation.place(&mut given)?;
-    let is_local = layout
-        .nodes
-        .iter()
-        .all(|node| node.rank == allocation.own_rank);
-    if has_terminal && !is_local {
-        return Err(Failure::usage("", "--pty works only on this node")
-            .hint("open a shell on another one with `millgrid task exec JOB.RANK`"));
+    if has_terminal {
+        check_is_local(&layout, allocation.own_rank)?;
     }
+
     if given.flag("test-only") {
         tell!("srun: the step could start now");
         return Ok(0);
@@ -141,26 +141,50 @@ fn start(mut given: ParsedArgs) -> Result<u8, Failure> {
             variables::DEVICES
         );
     }
+
     let mut step = JobStep::new(command, layout, settings, &mut given);
-    let mpi = given.take("mpi");
+    let mpi_mode = given.take("mpi");
     given.finish("srun", IGNORED_STEP_OPTIONS);
-    if let Some(mpiexec) = mpi::launcher(&step, mpi.as_deref())? {
+
+    if let Some(mpiexec) = mpi::launcher(&step, mpi_mode.as_deref())? {
         step.layout.cyclic = false;
-        return processes::supervise(&step, vec![mpi::member(&mpiexec, &step)?], false);
+        let launcher = mpi::member(&mpiexec, &step)?;
+        return processes::supervise(&step, vec![launcher], false);
     }
-    let mut members = Vec::new();
-    for (position, node) in (0..).zip(&step.layout.nodes) {
-        if node.rank == allocation.own_rank {
-            members.extend(step.layout.ranks(position).map(Member::Rank));
-        } else {
-            members.push(remote::member(&step, position)?);
-        }
-    }
-    let broadcasts = !has_terminal && !matches!(members.as_slice(), [Member::Rank(_)]);
+
+    let members = members_of(&step, allocation.own_rank)?;
     match members.as_slice() {
         [Member::Rank(rank)] if locks.is_empty() => processes::run_one(&step, *rank),
-        _ => processes::supervise(&step, members, broadcasts),
+        // This process has to stay, because it holds the locks.
+        [Member::Rank(_)] => processes::supervise(&step, members, false),
+        _ => {
+            let broadcasts_input = !has_terminal;
+            processes::supervise(&step, members, broadcasts_input)
+        }
     }
+}
+
+/// Refuses a step with a terminal that would run on another node.
+fn check_is_local(layout: &Layout, own_rank: u32) -> Result<(), Failure> {
+    if layout.nodes.iter().all(|node| node.rank == own_rank) {
+        return Ok(());
+    }
+
+    Err(Failure::usage("", "--pty works only on this node")
+        .hint("open a shell on another one with `millgrid task exec JOB.RANK`"))
+}
+
+/// A member for each process on this node, and a launcher for each other node.
+fn members_of(step: &JobStep, own_rank: u32) -> Result<Vec<Member>, Failure> {
+    let mut members = Vec::new();
+    for (position, node) in (0..).zip(&step.layout.nodes) {
+        if node.rank == own_rank {
+            members.extend(step.layout.ranks(position).map(Member::Rank));
+        } else {
+            members.push(remote::member(step, position)?);
+        }
+    }
+    Ok(members)
 }
 
 impl JobStep {
@@ -279,90 +303,114 @@ fn command(given: &mut ParsedArgs) -> Result<Vec<String>, Failure> {
 
 /// Submits the command as a job, mirrors what it writes, and exits as it does.
 pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let given = SYNTAX
-        .parse(words)?
-        .or_variables(VARIABLES)
-        .or_variables(JOB_VARIABLES);
-    let mut given = given
-        .over(SYNTAX.environment("SRUN_"))
-        .over(SYNTAX.environment("SLURM_"));
+    let mut given = options_of_new_job(words)?;
     let arguments = command(&mut given)?;
-    let name = arguments[0]
-        .rsplit('/')
-        .next()
-        .unwrap_or_default()
-        .to_owned();
+    let program = arguments[0].as_str();
+    let name = program.rsplit('/').next().unwrap_or_default().to_owned();
+
     let has_terminal = takes_terminal(&mut given);
+    // Both flags have to be taken, so the `|` must not short-circuit.
     let quits_on_interrupt = given.flag("quit-on-interrupt") | given.flag("disable-status");
-    let mut passed = Vec::from_iter(given.flag("label").then(|| "--label".to_owned()));
-    passed.extend(has_terminal.then(|| "--pty".to_owned()));
-    for option in ["mpi", "distribution", "kill-on-bad-exit", "wait"] {
-        passed.extend(
-            given
-                .take(option)
-                .map(|value| format!("--{option}={value}")),
-        );
-    }
-    let tests = given.flag("test-only");
+    let step_options = take_step_options(&mut given, has_terminal);
+    let is_test = given.flag("test-only");
     let signal = given
         .get("signal")
         .and_then(|text| slurm::signal(text).ok());
-    let mut asked = BatchRequest::new(&mut given, &name, Streams::Mirrored)?;
+
+    let mut request = BatchRequest::new(&mut given, &name, Streams::Mirrored)?;
     given.finish("srun", "unbuffered quiet verbose cpu-bind");
     if has_terminal {
         // A job with a terminal has one attempt, even with `--requeue` or `--signal`.
-        asked.setup.requeue = false;
-        asked.options.requeue_exit = None;
+        request.setup.requeue = false;
+        request.options.requeue_exit = None;
     }
+
     // Several processes are a step of their own, which needs this program on the worker too.
-    let body = match asked.processes {
-        1 if !passed.iter().any(|word| word == "--label") => {
-            asked.setup.warning = signal.map(|signal| (signal.seconds, signal.name));
-            "#!/bin/sh\nexport SLURM_NTASKS=1 SLURM_NPROCS=1\nexec \"$@\"\n".to_owned()
-        }
-        count => {
-            let setup = &mut asked.setup;
-            let files = [
-                ("output", &mut setup.output),
-                ("error", &mut setup.error),
-                ("input", &mut setup.input),
-            ];
-            if files.iter().any(|(_, name)| !streams::is_shared(name)) {
-                passed.extend(
-                    files.map(|(option, name)| format!("--{option}={}", std::mem::take(name))),
-                );
-            }
-            let passed = shlex::try_join(passed.iter().map(String::as_str)).unwrap_or_default();
-            format!("#!/bin/sh\nexec srun --ntasks={count} {passed} \"$@\"\n")
-        }
+    let has_label = step_options.iter().any(|word| word == "--label");
+    let needs_step = request.processes != 1 || has_label;
+    let body = if needs_step {
+        script_with_step(&mut request, step_options)
+    } else {
+        request.setup.warning = signal.map(|signal| (signal.seconds, signal.name));
+        SINGLE_PROCESS_SCRIPT.to_owned()
     };
-    let built = batch::build(
-        asked,
-        Script {
-            name,
-            body: body.into_bytes(),
-            arguments,
-        },
-        context,
-    )
-    .await?;
+
+    let script = Script {
+        name,
+        body: body.into_bytes(),
+        arguments,
+    };
+    let built = batch::build(request, script, context).await?;
     for note in &built.notes {
         submission::sbatch::getopt::note("srun", note);
     }
-    if tests {
+    if is_test {
         return batch::test("srun", built, context).await;
     }
 
+    let input = if has_terminal {
+        TaskInput::Terminal
+    } else {
+        TaskInput::Piped
+    };
     let options = MirrorOptions {
         request_id: None,
-        input: if has_terminal {
-            TaskInput::Terminal
-        } else {
-            TaskInput::Piped
-        },
+        input,
         ports: Vec::new(),
         handles_signals: false,
     };
     let mirror = Mirror::submit(built, options, context).await?;
     signals::follow(&mirror, quits_on_interrupt, context).await
+}
+
+/// The options of the command line, and below them those of the environment.
+fn options_of_new_job(words: Vec<String>) -> Result<ParsedArgs, Failure> {
+    let given = SYNTAX
+        .parse(words)?
+        .or_variables(VARIABLES)
+        .or_variables(JOB_VARIABLES)
+        .over(SYNTAX.environment("SRUN_"))
+        .over(SYNTAX.environment("SLURM_"));
+    Ok(given)
+}
+
+/// Takes the options that are passed on to the `srun` inside the new job.
+fn take_step_options(given: &mut ParsedArgs, has_terminal: bool) -> Vec<String> {
+    let mut options = Vec::new();
+    if given.flag("label") {
+        options.push("--label".to_owned());
+    }
+    if has_terminal {
+        options.push("--pty".to_owned());
+    }
+
+    for option in ["mpi", "distribution", "kill-on-bad-exit", "wait"] {
+        if let Some(value) = given.take(option) {
+            options.push(format!("--{option}={value}"));
+        }
+    }
+    options
+}
+
+/// A script that runs its arguments as a step. If a file's name differs between processes, the step takes over all three
+/// files from the job.
+fn script_with_step(request: &mut BatchRequest, mut options: Vec<String>) -> String {
+    let setup = &mut request.setup;
+    let files = [
+        ("output", &mut setup.output),
+        ("error", &mut setup.error),
+        ("input", &mut setup.input),
+    ];
+
+    let are_shared = files.iter().all(|(_, name)| streams::is_shared(name));
+    if !are_shared {
+        for (option, name) in files {
+            let name = std::mem::take(name);
+            options.push(format!("--{option}={name}"));
+        }
+    }
+
+    let count = request.processes;
+    let options = shlex::try_join(options.iter().map(String::as_str)).unwrap_or_default();
+    format!("#!/bin/sh\nexec srun --ntasks={count} {options} \"$@\"\n")
 }

@@ -108,53 +108,32 @@ impl Allocation {
 
     /// The nodes of `--nodelist`, and the others that the step may use.
     fn candidates(&self, given: &mut ParsedArgs) -> Result<(Vec<Node>, Vec<Node>), Failure> {
-        let mut others = self.nodes.clone();
         let skipped: u32 = match given.take("relative") {
             Some(text) => text
                 .parse()
                 .map_err(|_| refusal(format!("Invalid --relative specification: {text}")))?,
             None => 0,
         };
-        others.retain(|node| node.rank >= skipped);
+        let mut available = AvailableNodes {
+            nodes: self.nodes.clone(),
+            aliases: BTreeMap::new(),
+        };
+        available.nodes.retain(|node| node.rank >= skipped);
+
         // A single node goes by several names, and there is nothing to choose.
         if self.nodes.len() == 1 {
             given.pass("nodelist exclude");
         }
-        let mut aliases = BTreeMap::new();
-        let mut remove = |option: &str| {
-            let list = given.take(option).unwrap_or_default();
-            let names = slurm::hosts(&list)
-                .ok_or_else(|| refusal(format!("Invalid --{option} specification: {list}")))?;
-            let found = names.into_iter().map(|name| {
-                let is_meant =
-                    |node: &Node| node.name == name || format!("node-{}", node.rank) == name;
-                let has_alias = |node: &Node| {
-                    aliases
-                        .entry(node.rank)
-                        .or_insert_with(|| remote::names_of(node.rank))
-                        .contains(&name)
-                };
-                others
-                    .iter()
-                    .position(is_meant)
-                    .or_else(|| others.iter().position(has_alias))
-                    .map(|at| others.remove(at))
-                    .ok_or(name)
-            });
-            Ok::<Vec<Result<Node, String>>, Failure>(found.collect())
-        };
-        remove("exclude")?;
-        let named = remove("nodelist")?
-            .into_iter()
-            .collect::<Result<Vec<Node>, String>>()
-            .map_err(|name| {
-                Failure::usage(
-                    "",
-                    format!("Unable to create step: `{name}` is not an available node of this job"),
-                )
-                .hint("`scontrol show hostnames` lists the job's nodes")
-            })?;
-        Ok((named, others))
+
+        available.take_listed(given, "exclude")?;
+        let listed = available.take_listed(given, "nodelist")?;
+        if let Some(name) = listed.unknown.first() {
+            let message =
+                format!("Unable to create step: `{name}` is not an available node of this job");
+            return Err(refusal(message).hint("`scontrol show hostnames` lists the job's nodes"));
+        }
+
+        Ok((listed.nodes, available.nodes))
     }
 
     /// The numbers of the step's nodes and processes.
@@ -223,6 +202,57 @@ impl Allocation {
             round += 1;
         }
         (chosen, locks)
+    }
+}
+
+/// The nodes that a step may still choose from.
+struct AvailableNodes {
+    nodes: Vec<Node>,
+    /// The host names of the nodes that have been asked for them, by rank.
+    aliases: BTreeMap<u32, Vec<String>>,
+}
+
+/// The nodes in an option's list.
+#[derive(Default)]
+struct ListedNodes {
+    nodes: Vec<Node>,
+    /// The names that no available node has.
+    unknown: Vec<String>,
+}
+
+impl AvailableNodes {
+    /// Takes a list of hosts out of `given`, and removes its nodes from the available ones.
+    fn take_listed(
+        &mut self,
+        given: &mut ParsedArgs,
+        option: &str,
+    ) -> Result<ListedNodes, Failure> {
+        let list = given.take(option).unwrap_or_default();
+        let names = slurm::hosts(&list)
+            .ok_or_else(|| refusal(format!("Invalid --{option} specification: {list}")))?;
+
+        let mut listed = ListedNodes::default();
+        for name in names {
+            match self.position_of(&name) {
+                Some(position) => listed.nodes.push(self.nodes.remove(position)),
+                None => listed.unknown.push(name),
+            }
+        }
+        Ok(listed)
+    }
+
+    /// Finds a node by its name or as `node-RANK`, or else by a host name, for which the nodes have to be asked.
+    fn position_of(&mut self, name: &str) -> Option<usize> {
+        let has_name = |node: &Node| node.name == name || format!("node-{}", node.rank) == name;
+        if let Some(position) = self.nodes.iter().position(has_name) {
+            return Some(position);
+        }
+
+        self.nodes.iter().position(|node| {
+            let known = self.aliases.entry(node.rank);
+            let aliases = known.or_insert_with(|| remote::names_of(node.rank));
+            aliases.iter().any(|alias| alias == name)
+        })
     }
 }
 

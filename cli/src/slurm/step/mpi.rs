@@ -4,7 +4,6 @@
 
 use std::{
     env,
-    ffi::OsString,
     fs::File,
     io::Read,
     path::{Path, PathBuf},
@@ -107,18 +106,7 @@ pub fn member(mpiexec: &Path, step: &JobStep) -> Result<Member, Failure> {
     let version = output_of(Command::new(mpiexec).arg("--version"));
     let is_open_mpi = version.contains("Open MPI") || version.contains("OpenRTE");
     let has_nodes = env::var_os("MILLGRID_RSH").is_some();
-    // Values stay out of the arguments, where other users could read them.
-    let is_directory =
-        |(name, _): &(OsString, OsString)| remote::DIRECTORIES.iter().any(|one| name == one);
-    let (directories, others): (Vec<_>, Vec<_>) = remote::portable_variables()
-        .into_iter()
-        .partition(is_directory);
-    let names = others
-        .into_iter()
-        .filter_map(|(name, _)| name.into_string().ok());
-    let is_passed =
-        |name: &String| is_variable(name) && !OWN_VARIABLES.iter().any(|own| name.starts_with(own));
-    let names: Vec<String> = names.filter(is_passed).collect();
+    let variables = PassedVariables::of_environment();
 
     let mut command = Command::new(mpiexec);
     command.args(["-n", &step.layout.count.to_string()]);
@@ -130,46 +118,86 @@ pub fn member(mpiexec: &Path, step: &JobStep) -> Result<Member, Failure> {
             "--allow-run-as-root",
         ]);
     }
+
     if has_nodes {
-        let hosts = hosts(&step.layout);
-        if is_open_mpi {
-            command
-                .args(["--host", &hosts])
-                .args(names.iter().flat_map(|name| ["-x", name]));
-        } else {
-            command.env_remove("HYDRA_HOST_FILE").args([
-                "-hosts",
-                &hosts,
-                "-genvlist",
-                &names.join(","),
-            ]);
-        }
-        command.args([
-            "/bin/sh",
-            "-c",
-            &format!("exec {} \"$@\"", remote::SRUN),
-            "srun",
-        ]);
+        start_on_nodes(&mut command, &step.layout, &variables.names, is_open_mpi);
     } else {
-        // Otherwise mpiexec would take the job for one of Slurm's, and ask `srun` to start its daemons.
-        let local = [
-            ("OMPI_MCA_ras", "^slurm"),
-            ("OMPI_MCA_plm", "^slurm"),
-            ("HYDRA_RMK", "user"),
-        ];
-        command.envs(local).envs([
-            ("PRTE_MCA_ras", "^slurm"),
-            ("PRTE_MCA_plm", "^slurm"),
-            ("HYDRA_LAUNCHER", "fork"),
-        ]);
-        command.args(env::args_os().next());
+        start_locally(&mut command);
     }
-    command.arg(FLAG).arg(RemoteStep::write(step, directories)?);
+
+    let orders = RemoteStep::write(step, variables.directories)?;
+    command.arg(FLAG).arg(orders);
     Ok(Member::Launcher {
         command,
         header: String::new(),
         first_rank: 0,
     })
+}
+
+/// The variables of this process that the ranks get.
+struct PassedVariables {
+    /// Those of [`remote::DIRECTORIES`], which travel with the step's orders.
+    directories: remote::Variables,
+    /// The others, which `mpiexec` copies. Values stay out of its arguments, where other users could read them.
+    names: Vec<String>,
+}
+
+impl PassedVariables {
+    fn of_environment() -> Self {
+        let mut directories = Vec::new();
+        let mut names = Vec::new();
+
+        for (name, value) in remote::portable_variables() {
+            if remote::DIRECTORIES.iter().any(|one| name == *one) {
+                directories.push((name, value));
+                continue;
+            }
+
+            let Ok(name) = name.into_string() else {
+                continue;
+            };
+            let is_set_by_mpiexec = OWN_VARIABLES.iter().any(|own| name.starts_with(own));
+            if is_variable(&name) && !is_set_by_mpiexec {
+                names.push(name);
+            }
+        }
+
+        Self { directories, names }
+    }
+}
+
+/// Has `mpiexec` start `srun` on the step's nodes, with the variables that have these `names`.
+fn start_on_nodes(command: &mut Command, layout: &Layout, names: &[String], is_open_mpi: bool) {
+    let hosts = hosts(layout);
+    if is_open_mpi {
+        command.arg("--host").arg(hosts);
+        for name in names {
+            command.arg("-x").arg(name);
+        }
+    } else {
+        command.env_remove("HYDRA_HOST_FILE");
+        command.arg("-hosts").arg(hosts);
+        command.arg("-genvlist").arg(names.join(","));
+    }
+
+    let script = format!("exec {} \"$@\"", remote::SRUN);
+    command.args(["/bin/sh", "-c", script.as_str(), "srun"]);
+}
+
+/// Has `mpiexec` start this program on this machine.
+fn start_locally(command: &mut Command) {
+    // Otherwise mpiexec would take the job for one of Slurm's, and ask `srun` to start its daemons.
+    command.envs([
+        ("OMPI_MCA_ras", "^slurm"),
+        ("OMPI_MCA_plm", "^slurm"),
+        ("PRTE_MCA_ras", "^slurm"),
+        ("PRTE_MCA_plm", "^slurm"),
+        ("HYDRA_RMK", "user"),
+        ("HYDRA_LAUNCHER", "fork"),
+    ]);
+
+    let this_program = env::args_os().next();
+    command.args(this_program);
 }
 
 /// `ADDRESS:PROCESSES,...`. Nodes that share an address are joined, since Open MPI refuses one that is listed twice.

@@ -15,7 +15,10 @@ use cli_base::{
     terminal::{signals::Signals, tell},
 };
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep_until},
+};
 
 use super::{
     JobStep, SIGNAL, settings,
@@ -39,6 +42,16 @@ pub enum Member {
         /// The lowest rank that it starts.
         first_rank: u32,
     },
+}
+
+impl Member {
+    /// `None` for a launcher.
+    fn rank(&self) -> Option<u32> {
+        match self {
+            Self::Rank(rank) => Some(*rank),
+            Self::Launcher { .. } => None,
+        }
+    }
 }
 
 /// Runs a single process. Without labels, a time limit or a warning signal it needs no supervision, and replaces this one.
@@ -67,29 +80,10 @@ fn prepare(
     member: Member,
     broadcast: Option<&mut Broadcast>,
 ) -> Result<(Command, Vec<JoinHandle<()>>), Failure> {
-    let names = [step.output.as_str(), step.error.as_str()];
     match member {
         Member::Rank(rank) => {
             let mut command = step.process(rank);
-            let is_cut_off = step
-                .settings
-                .only
-                .map(|only| only.is_some_and(|only| only != rank));
-            let names = [0, 1].map(|at| {
-                if is_cut_off[at] {
-                    "/dev/null"
-                } else {
-                    names[at]
-                }
-            });
-            match broadcast {
-                _ if is_cut_off[2] => _ = command.stdin(Stdio::null()),
-                _ if !step.input.is_empty() => _ = command.stdin(streams::input(step, rank)?),
-                Some(broadcast) => broadcast.add(&mut command, String::new())?,
-                None => {}
-            }
-            let label = step.label.then(|| format!("{rank}: "));
-            let copies = streams::redirect(&mut command, step, rank, names, label.as_deref())?;
+            let copies = connect_rank(&mut command, step, rank, broadcast)?;
             Ok((command, copies))
         }
         Member::Launcher {
@@ -97,18 +91,61 @@ fn prepare(
             header,
             first_rank,
         } => {
-            // Output from another node arrives in pieces, which would break into the lines of other processes.
-            let prefix = broadcast.is_some().then_some("");
-            match broadcast {
-                Some(broadcast) => broadcast.add(&mut command, header)?,
-                None if has_shared_input(step) => _ = command.stdin(streams::input(step, 0)?),
-                None => {}
-            }
-            let names = names.map(|name| if streams::is_shared(name) { name } else { "" });
-            let copies = streams::redirect(&mut command, step, first_rank, names, prefix)?;
+            let copies = connect_launcher(&mut command, step, header, first_rank, broadcast)?;
             Ok((command, copies))
         }
     }
+}
+
+/// Connects the streams of one process. A stream that is reserved for another rank is `/dev/null`.
+fn connect_rank(
+    command: &mut Command,
+    step: &JobStep,
+    rank: u32,
+    broadcast: Option<&mut Broadcast>,
+) -> Result<Vec<JoinHandle<()>>, Failure> {
+    let [only_output, only_error, only_input] = step.settings.only;
+    let is_cut_off = |only: Option<u32>| only.is_some_and(|only| only != rank);
+
+    if is_cut_off(only_input) {
+        command.stdin(Stdio::null());
+    } else if !step.input.is_empty() {
+        command.stdin(streams::input(step, rank)?);
+    } else if let Some(broadcast) = broadcast {
+        broadcast.add(command, String::new())?;
+    }
+
+    let mut names = [step.output.as_str(), step.error.as_str()];
+    for (name, only) in names.iter_mut().zip([only_output, only_error]) {
+        if is_cut_off(only) {
+            *name = "/dev/null";
+        }
+    }
+
+    let label = step.label.then(|| format!("{rank}: "));
+    streams::redirect(command, step, rank, names, label.as_deref())
+}
+
+/// Connects the streams of a launcher. The files of single processes are left to the `srun` behind it.
+fn connect_launcher(
+    command: &mut Command,
+    step: &JobStep,
+    header: String,
+    first_rank: u32,
+    broadcast: Option<&mut Broadcast>,
+) -> Result<Vec<JoinHandle<()>>, Failure> {
+    // Output from another node arrives in pieces, which would break into the lines of other processes.
+    let prefix = broadcast.is_some().then_some("");
+
+    if let Some(broadcast) = broadcast {
+        broadcast.add(command, header)?;
+    } else if has_shared_input(step) {
+        command.stdin(streams::input(step, 0)?);
+    }
+
+    let names = [step.output.as_str(), step.error.as_str()];
+    let shared_names = names.map(|name| if streams::is_shared(name) { name } else { "" });
+    streams::redirect(command, step, first_rank, shared_names, prefix)
 }
 
 fn has_shared_input(step: &JobStep) -> bool {
@@ -176,6 +213,16 @@ struct Running {
     rank: Option<u32>,
 }
 
+/// The members that were started.
+#[derive(Default)]
+struct Children {
+    /// The threads that copy their output.
+    copies: Vec<JoinHandle<()>>,
+    running: Vec<Running>,
+    /// Yields the index in `running` and the status of each member that ends.
+    ends: JoinSet<(usize, io::Result<ExitStatus>)>,
+}
+
 async fn wait(
     step: &JobStep,
     members: Vec<Member>,
@@ -192,90 +239,108 @@ async fn wait(
     let shared_input = has_shared_input(step)
         .then(|| streams::input(step, 0))
         .transpose()?;
-    let mut children = tokio::task::JoinSet::new();
-    let mut running = Vec::new();
-    let mut copies = Vec::new();
-    for (at, member) in members.into_iter().enumerate() {
-        let rank = if let Member::Rank(rank) = member {
-            Some(rank)
-        } else {
-            None
-        };
-        let (command, threads) =
-            prepare(step, member, broadcast.as_mut()).inspect_err(|_| stop(&running))?;
+
+    let mut children = Children::default();
+    for member in members {
+        let rank = member.rank();
+        let prepared = prepare(step, member, broadcast.as_mut());
+        let (command, copies) = prepared.inspect_err(|_| stop(&children.running))?;
+
         let program = command.get_program().to_string_lossy().into_owned();
-        let mut child = match tokio::process::Command::from(command).spawn() {
-            Ok(child) => child,
-            Err(error) => {
-                stop(&running);
-                return Ok(not_started(&program, &error));
-            }
-        };
-        running.push(Running {
-            process: child.id().and_then(|id| Pid::from_raw(id as i32)),
-            rank,
-        });
-        copies.extend(threads);
-        children.spawn(async move { (at, child.wait().await) });
+        if let Err(error) = children.spawn(command, rank) {
+            stop(&children.running);
+            return Ok(not_started(&program, &error));
+        }
+        children.copies.extend(copies);
     }
+
     match (broadcast, shared_input) {
         (Some(broadcast), Some(file)) => broadcast.start(file),
         (Some(broadcast), None) if step.input.is_empty() => broadcast.start(io::stdin()),
         // Dropping the broadcast ends each launcher's input after its header.
         _ => {}
     }
-    let (early, after) = warning(step).map_or((None, Duration::ZERO), |(signal, after)| {
-        (Some(signal), after)
-    });
-    let mut due = std::pin::pin!(tokio::time::sleep(after));
-    let mut warned = early.is_none();
-    let mut stopped = false;
-    let mut code = 0;
-    let mut term_at = step.settings.time_limit.map(|limit| Instant::now() + limit);
-    let mut kill_at = None;
-    loop {
-        tokio::select! {
-            ended = children.join_next() => {
-                let Some(ended) = ended else { break };
-                let (at, status) = ended.map_err(|error| Failure::local(format!("a process is lost: {error}")))?;
-                running[at].process = None;
-                let ended = exit_code(step, running[at].rank, status?);
-                kill_at = kill_at.or(step.settings.wait.map(|wait| Instant::now() + wait));
-                // The processes that are stopped here don't hide the code of the one that failed.
-                if !stopped {
-                    code = code.max(ended);
-                }
-                if code != 0 && step.kill_on_bad_exit && !stopped {
-                    stopped = true;
-                    stop(&running);
-                }
-            }
-            number = signals.any() => match Signal::from_named_raw(number) {
-                Some(Signal::URG) => stop(&running),
-                signal => send(&running, |_| signal),
-            },
-            Some(()) = reach(term_at) => {
-                tell!("srun: error: *** STEP {} CANCELLED DUE TO TIME LIMIT ***", step.file("%J", 0));
-                (term_at, kill_at) = (None, Some(Instant::now() + KILL_WAIT));
-                // The `srun` behind a launcher has the same limit.
-                send_to_trees(&running, Signal::TERM);
-            }
-            Some(()) = reach(kill_at), if !stopped => {
-                tell!("srun: error: killing the remaining tasks of step {}, because of --wait or --time", step.file("%J", 0));
-                (stopped, code) = (true, code.max(128 + libc::SIGKILL as u8));
-                stop(&running);
-            }
-            () = &mut due, if !warned => {
-                warned = true;
-                // The `srun` behind a launcher warns its processes by itself.
-                send(&running, |rank| rank.and(early));
-            }
-        }
-    }
-    for copy in copies {
+
+    let code = children.watch(step, &mut signals).await?;
+    for copy in children.copies {
         let _ = copy.join();
     }
     Ok(code)
+}
+
+impl Children {
+    fn spawn(&mut self, command: Command, rank: Option<u32>) -> io::Result<()> {
+        let mut child = tokio::process::Command::from(command).spawn()?;
+        let process = child.id().and_then(|id| Pid::from_raw(id as i32));
+
+        let index = self.running.len();
+        self.running.push(Running { process, rank });
+        self.ends.spawn(async move { (index, child.wait().await) });
+        Ok(())
+    }
+
+    /// Passes signals on and enforces the step's limits until all members have ended. Returns the step's exit code.
+    async fn watch(&mut self, step: &JobStep, signals: &mut Signals) -> Result<u8, Failure> {
+        let Self { running, ends, .. } = self;
+
+        let warning = warning(step);
+        let warning_signal = warning.map(|(signal, _)| signal);
+        let warning_delay = warning.map_or(Duration::ZERO, |(_, delay)| delay);
+        let mut warning_timer = std::pin::pin!(tokio::time::sleep(warning_delay));
+        let mut is_warning_pending = warning.is_some();
+
+        let mut term_at = step.settings.time_limit.map(|limit| Instant::now() + limit);
+        let mut kill_at = None;
+        let mut is_stopped = false;
+        let mut code: u8 = 0;
+
+        loop {
+            tokio::select! {
+                ended = ends.join_next() => {
+                    let Some(ended) = ended else {
+                        return Ok(code);
+                    };
+                    let (index, status) = ended.map_err(|error| Failure::local(format!("a process is lost: {error}")))?;
+                    running[index].process = None;
+                    let member_code = exit_code(step, running[index].rank, status?);
+
+                    // `--wait` counts from the first end.
+                    kill_at = kill_at.or(step.settings.wait.map(|wait| Instant::now() + wait));
+
+                    // The processes that are stopped here don't hide the code of the one that failed.
+                    if !is_stopped {
+                        code = code.max(member_code);
+                    }
+                    if code != 0 && step.kill_on_bad_exit && !is_stopped {
+                        is_stopped = true;
+                        stop(running);
+                    }
+                }
+                number = signals.any() => match Signal::from_named_raw(number) {
+                    Some(Signal::URG) => stop(running),
+                    signal => send(running, |_| signal),
+                },
+                Some(()) = reach(term_at) => {
+                    tell!("srun: error: *** STEP {} CANCELLED DUE TO TIME LIMIT ***", step.file("%J", 0));
+                    term_at = None;
+                    kill_at = Some(Instant::now() + KILL_WAIT);
+                    // The `srun` behind a launcher has the same limit.
+                    send_to_trees(running, Signal::TERM);
+                }
+                Some(()) = reach(kill_at), if !is_stopped => {
+                    tell!("srun: error: killing the remaining tasks of step {}, because of --wait or --time", step.file("%J", 0));
+                    is_stopped = true;
+                    code = code.max(128 + libc::SIGKILL as u8);
+                    stop(running);
+                }
+                () = &mut warning_timer, if is_warning_pending => {
+                    is_warning_pending = false;
+                    // The `srun` behind a launcher warns its processes by itself.
+                    send(running, |rank| rank.and(warning_signal));
+                }
+            }
+        }
+    }
 }
 
 async fn reach(time: Option<Instant>) -> Option<()> {
