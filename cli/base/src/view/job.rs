@@ -128,6 +128,30 @@ struct Counts {
     skipped: u64,
 }
 
+impl Counts {
+    /// The states that have tasks: `2 running, 1 failed`.
+    fn words(&self) -> String {
+        let states = [
+            ("waiting", self.waiting),
+            ("queued", self.queued),
+            ("leased", self.leased),
+            ("running", self.running),
+            ("succeeded", self.succeeded),
+            ("failed", self.failed),
+            ("cancelled", self.cancelled),
+            ("skipped", self.skipped),
+        ];
+
+        let mut words = Vec::new();
+        for (state, count) in states {
+            if count > 0 {
+                words.push(format!("{count} {state}"));
+            }
+        }
+        words.join(", ")
+    }
+}
+
 impl From<&v1::Job> for Job {
     fn from(job: &v1::Job) -> Self {
         let v1::TaskCounts {
@@ -284,157 +308,155 @@ pub fn how_to_release(job: &v1::Job) -> String {
     }
 }
 
+/// A name and its value.
+pub type Fact = (&'static str, String);
+
 /// A job's facts for people, as names and values.
-pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
+pub fn facts(job: &v1::Job) -> Vec<Fact> {
     let view = Job::from(job);
-    let mut lines = Vec::new();
-    let mut line = |name, value: String| lines.push((name, value));
+    let mut facts = Vec::new();
+
+    add_submission(&mut facts, job, &view);
+    add_progress(&mut facts, job, &view);
+    add_setbacks(&mut facts, job, &view);
+    add_times_and_cost(&mut facts, job, &view);
+    add_settings(&mut facts, &view);
+    facts.extend(program(job));
+
+    facts
+}
+
+/// Adds what delays the job's start, its queue, and who submitted it.
+fn add_submission(facts: &mut Vec<Fact>, job: &v1::Job, view: &Job) {
     if view.held {
-        line("held", format!("yes; {}", how_to_release(job)));
+        facts.push(("held", format!("yes; {}", how_to_release(job))));
     }
     if view.not_before.is_some() {
-        line(
-            "starts",
-            format!(
-                "in {} at the earliest   {}",
-                from_now(view.not_before),
-                local(view.not_before)
-            ),
-        );
+        let wait = from_now(view.not_before);
+        let time = local(view.not_before);
+        facts.push(("starts", format!("in {wait} at the earliest   {time}")));
     }
-    let labels = pairs(&view.labels);
-    let labels = if labels.is_empty() {
-        labels
-    } else {
-        format!("   labels {labels}")
-    };
-    line(
-        "queue",
-        format!(
-            "{}   owner {}   priority {}{labels}",
-            view.queue, view.owner, view.priority
-        ),
+
+    let mut queue = format!(
+        "{}   owner {}   priority {}",
+        view.queue, view.owner, view.priority
     );
-    if let Some(Parent {
-        job_id,
-        index,
-        attempt,
-    }) = &view.parent
-    {
-        line(
-            "parent",
-            format!("submitted by task {job_id}.{index}, attempt {attempt}"),
-        );
+    let labels = pairs(&view.labels);
+    if !labels.is_empty() {
+        queue += &format!("   labels {labels}");
     }
-    let counts = &view.tasks;
-    let named = [
-        ("waiting", counts.waiting),
-        ("queued", counts.queued),
-        ("leased", counts.leased),
-        ("running", counts.running),
-        ("succeeded", counts.succeeded),
-        ("failed", counts.failed),
-        ("cancelled", counts.cancelled),
-        ("skipped", counts.skipped),
-    ];
-    let some: Vec<String> = named
-        .iter()
-        .filter(|(_, count)| *count > 0)
-        .map(|(name, count)| format!("{count} {name}"))
-        .collect();
-    line("tasks", format!("{}: {}", view.task_count, some.join(", ")));
+    facts.push(("queue", queue));
+
+    if let Some(parent) = &view.parent {
+        let task = format!("{}.{}", parent.job_id, parent.index);
+        let words = format!("submitted by task {task}, attempt {}", parent.attempt);
+        facts.push(("parent", words));
+    }
+}
+
+/// Adds the states of the tasks, warnings, and the tasks' own reports.
+fn add_progress(facts: &mut Vec<Fact>, job: &v1::Job, view: &Job) {
+    let states = view.tasks.words();
+    facts.push(("tasks", format!("{}: {states}", view.task_count)));
     if let Some(reused) = reused(job) {
-        line("reused", reused);
+        facts.push(("reused", reused));
     }
+
     if let Some(overwritten) = super::overwrites::describe(job) {
-        line("warning", overwritten);
+        facts.push(("warning", overwritten));
     }
-    for one in &job.budget_warnings {
-        line("warning", budget::describe(one));
+    for warning in &job.budget_warnings {
+        facts.push(("warning", budget::describe(warning)));
     }
+
     if let Some(progress) = &view.progress {
-        line("progress", progress.words());
+        facts.push(("progress", progress.words()));
     }
-    if let Some(cause) = view
-        .cause
-        .as_ref()
-        .filter(|_| job.state() != v1::JobState::Succeeded)
+}
+
+/// Adds the cause of an end without success, evictions, and the grid's reason for the job's state.
+fn add_setbacks(facts: &mut Vec<Fact>, job: &v1::Job, view: &Job) {
+    if let Some(cause) = &view.cause
+        && job.state() != v1::JobState::Succeeded
     {
-        let code = view
-            .exit_code
-            .map(|code| format!(" {code}"))
-            .unwrap_or_default();
-        let signal = if job.signal == 0 {
-            String::new()
-        } else {
-            format!(" {}", job.signal)
-        };
-        let node = view
-            .failed_node
-            .map(|node| format!(" on node {node}"))
-            .unwrap_or_default();
-        line("cause", format!("{cause}{code}{signal}{node}"));
+        facts.push(("cause", describe_cause(cause, job)));
     }
+
     if view.evictions > 0 {
+        let times = super::counted(view.evictions, "time");
         let lost = duration::short(Duration::from_secs(view.lost_cpu_seconds as u64));
-        line(
-            "evicted",
-            format!(
-                "{}, losing {lost} of CPU time",
-                super::counted(view.evictions, "time")
-            ),
-        );
+        facts.push(("evicted", format!("{times}, losing {lost} of CPU time")));
     }
+
     if let Some(reason) = text(&job.reason) {
-        line("reason", reason);
+        facts.push(("reason", reason));
     }
+}
+
+/// A cause with the job's exit code, signal and failed node, as far as it has them.
+fn describe_cause(cause: &str, job: &v1::Job) -> String {
+    let mut words = cause.to_owned();
+    if let Some(code) = job.exit_code {
+        words += &format!(" {code}");
+    }
+    if job.signal != 0 {
+        words += &format!(" {}", job.signal);
+    }
+    if let Some(node) = job.failed_node {
+        words += &format!(" on node {node}");
+    }
+    words
+}
+
+fn add_times_and_cost(facts: &mut Vec<Fact>, job: &v1::Job, view: &Job) {
     for (name, moment) in [
         ("created", view.create_time),
         ("started", view.start_time),
         ("ended", view.end_time),
     ] {
         if moment.is_some() {
-            line(name, format!("{} ago   {}", age(moment), local(moment)));
+            facts.push((name, format!("{} ago   {}", age(moment), local(moment))));
         }
     }
+
     if let Some(cost) = view.cost {
         let cost = money(cost, &job.currency);
-        line(
-            "cost",
-            format!("about {cost}, estimated from its share of machines and their prices"),
-        );
+        let words = format!("about {cost}, estimated from its share of machines and their prices");
+        facts.push(("cost", words));
     }
-    for (name, words) in view.spec.iter().flat_map(Spec::lines) {
-        line(name, words);
+}
+
+/// Adds the spec, the project's commit, the webhook's delivery, and the revisions.
+fn add_settings(facts: &mut Vec<Fact>, view: &Job) {
+    if let Some(spec) = &view.spec {
+        facts.extend(spec.lines());
     }
     if let Some(git) = &view.git {
-        line("commit", git.words());
+        facts.push(("commit", git.words()));
     }
+
     if let Some(WebhookStatus { state, detail }) = &view.webhook_status {
-        line(
-            "delivery",
-            state
-                .iter()
-                .chain(detail)
-                .cloned()
-                .collect::<Vec<_>>()
-                .join(": "),
-        );
+        let words: Vec<String> = state.iter().chain(detail).cloned().collect();
+        facts.push(("delivery", words.join(": ")));
     }
+
     for revision in &view.revisions {
-        line("revision", revision.words());
+        facts.push(("revision", revision.words()));
     }
+}
+
+/// The Python function or the command that the job runs.
+fn program(job: &v1::Job) -> Option<Fact> {
     if let Some(function) = crate::view::call_frames::function(job) {
-        line("function", function);
-    } else if let Some(spec) = &job.spec {
-        let words = spec.command.iter().map(String::as_str);
-        let command = shlex::try_join(words).unwrap_or_else(|_| spec.command.join(" "));
-        let script = if spec.script.is_empty() {
-            ""
-        } else {
-            "(script) "
-        };
-        line("command", format!("{script}{command}"));
+        return Some(("function", function));
     }
-    lines
+
+    let spec = job.spec.as_ref()?;
+    let words = spec.command.iter().map(String::as_str);
+    let command = shlex::try_join(words).unwrap_or_else(|_| spec.command.join(" "));
+
+    if spec.script.is_empty() {
+        return Some(("command", command));
+    }
+    Some(("command", format!("(script) {command}")))
 }

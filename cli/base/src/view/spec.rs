@@ -213,123 +213,153 @@ impl From<v1::Resources> for Resources {
     }
 }
 
+impl From<&v1::Image> for Image {
+    fn from(image: &v1::Image) -> Self {
+        Self {
+            reference: image.reference.clone(),
+            secret: some(image.secret.clone()),
+            user: some(image.user.clone()),
+            entrypoint: image.entrypoint.clone(),
+            start_in_workdir: image.start_in_workdir,
+        }
+    }
+}
+
+impl From<&v1::Archive> for Archive {
+    fn from(archive: &v1::Archive) -> Self {
+        Self {
+            path: archive.path.clone(),
+            hash: some(hex::encode(&archive.hash)),
+            size: archive.size,
+        }
+    }
+}
+
+impl From<&v1::PythonEnvironment> for PythonEnvironment {
+    fn from(environment: &v1::PythonEnvironment) -> Self {
+        Self {
+            requirements: some(environment.requirements.clone()),
+            python: some(environment.python.clone()),
+            extras: environment.extras.clone(),
+            groups: environment.groups.clone(),
+            package: some(environment.package.clone()),
+            conda: some(environment.conda.clone()),
+            pixi: some(environment.pixi.clone()),
+        }
+    }
+}
+
+impl From<&v1::Checkpoint> for Checkpoint {
+    fn from(checkpoint: &v1::Checkpoint) -> Self {
+        Self {
+            path: checkpoint.path.clone(),
+            interval: positive_seconds(checkpoint.interval.as_ref()),
+        }
+    }
+}
+
+impl From<&v1::Constraint> for Constraint {
+    fn from(constraint: &v1::Constraint) -> Self {
+        Self {
+            label: constraint.label.clone(),
+            values: constraint.values.clone(),
+            negated: constraint.negated,
+            preferred: constraint.preferred,
+            or_labels: constraint.or_labels.clone(),
+            words: constraint.text(),
+        }
+    }
+}
+
+impl From<&v1::RetryRule> for RetryRule {
+    fn from(rule: &v1::RetryRule) -> Self {
+        Self {
+            cause: rule.cause().word(),
+            exit_codes: rule.exit_codes.clone(),
+            memory_factor: some(rule.memory_factor_milli).map(|milli| f64::from(milli) / 1000.0),
+            max_memory_mib: some(rule.max_memory_mib),
+        }
+    }
+}
+
+impl From<&v1::Dependency> for Dependency {
+    fn from(dependency: &v1::Dependency) -> Self {
+        Self {
+            job_id: dependency.job_id,
+            condition: dependency.condition().word(),
+            exit_codes: dependency.exit_codes.clone(),
+        }
+    }
+}
+
 impl From<&v1::JobSpec> for Spec {
     fn from(spec: &v1::JobSpec) -> Self {
         let retry = spec.retry.clone().unwrap_or_default();
-        let constraint = |one: &v1::Constraint| Constraint {
-            label: one.label.clone(),
-            values: one.values.clone(),
-            negated: one.negated,
-            preferred: one.preferred,
-            or_labels: one.or_labels.clone(),
-            words: one.text(),
-        };
-        let rule = |one: &v1::RetryRule| RetryRule {
-            cause: one.cause().word(),
-            exit_codes: one.exit_codes.clone(),
-            memory_factor: some(one.memory_factor_milli).map(|milli| f64::from(milli) / 1000.0),
-            max_memory_mib: some(one.max_memory_mib),
-        };
-        let after = |one: &v1::Dependency| Dependency {
-            job_id: one.job_id,
-            condition: one.condition().word(),
-            exit_codes: one.exit_codes.clone(),
-        };
-        let archive = |one: &v1::Archive| Archive {
-            path: one.path.clone(),
-            hash: some(hex::encode(&one.hash)),
-            size: one.size,
-        };
-        let span = |span: &Option<prost_types::Duration>| {
-            seconds(span.as_ref()).filter(|seconds| *seconds > 0.0)
-        };
+        let resources = spec.resources.unwrap_or_default();
+
+        let is_multi_node = spec.nodes > 0;
+        let procs = some(spec.procs).unwrap_or(resources.gpus.max(1));
+        let default_ready_time = proto::limits::READY_MS as f64 / 1000.0;
+        let ready_time = positive_seconds(spec.ready_time.as_ref()).unwrap_or(default_ready_time);
+
         Self {
             command: spec.command.clone(),
-            image: spec.image.clone().map(
-                |v1::Image {
-                     reference,
-                     secret,
-                     user,
-                     entrypoint,
-                     start_in_workdir,
-                 }| {
-                    Image {
-                        reference,
-                        secret: some(secret),
-                        user: some(user),
-                        entrypoint,
-                        start_in_workdir,
-                    }
-                },
-            ),
+            image: spec.image.as_ref().map(Image::from),
             mounts: spec.mounts.iter().map(mount::written).collect(),
             shm_mib: some(spec.shm_mib),
             node_overrides: spec.node_overrides.iter().map(Into::into).collect(),
-            archives: spec.archives.iter().map(archive).collect(),
-            python_environment: spec
-                .python_environment
-                .clone()
-                .map(|one| PythonEnvironment {
-                    requirements: some(one.requirements),
-                    python: some(one.python),
-                    extras: one.extras,
-                    groups: one.groups,
-                    package: some(one.package),
-                    conda: some(one.conda),
-                    pixi: some(one.pixi),
-                }),
-            resources: spec.resources.unwrap_or_default().into(),
+            archives: spec.archives.iter().map(Archive::from).collect(),
+            python_environment: spec.python_environment.as_ref().map(Into::into),
+            resources: resources.into(),
             nodes: some(spec.nodes),
-            procs: some(spec.nodes).map(|_| {
-                some(spec.procs).unwrap_or(spec.resources.unwrap_or_default().gpus.max(1))
-            }),
-            launch: some(spec.nodes).map(|_| match spec.launch() {
-                v1::Launch::Unspecified | v1::Launch::Each => "each",
-                v1::Launch::First => "first",
-                v1::Launch::Main => "main",
-            }),
-            ready_time: some(spec.nodes)
-                .map(|_| span(&spec.ready_time).unwrap_or(proto::limits::READY_MS as f64 / 1000.0)),
+            procs: is_multi_node.then_some(procs),
+            launch: is_multi_node.then_some(launch_name(spec.launch())),
+            ready_time: is_multi_node.then_some(ready_time),
             alternatives: spec.alternatives.iter().map(|one| (*one).into()).collect(),
-            constraints: spec.constraints.iter().map(constraint).collect(),
+            constraints: spec.constraints.iter().map(Constraint::from).collect(),
             licenses: spec.licenses.clone(),
             secrets: spec.secrets.clone(),
             webhook: some(spec.webhook.clone()),
-            time_limit: span(&spec.time_limit),
-            queue_time_limit: span(&spec.queue_time_limit),
-            total_time_limit: span(&spec.total_time_limit),
-            stall: span(&spec.stall),
+            time_limit: positive_seconds(spec.time_limit.as_ref()),
+            queue_time_limit: positive_seconds(spec.queue_time_limit.as_ref()),
+            total_time_limit: positive_seconds(spec.total_time_limit.as_ref()),
+            stall: positive_seconds(spec.stall.as_ref()),
             max_running: some(spec.max_running),
             max_failures: some(spec.max_failures),
             max_cost: some(spec.max_cost_nanos).map(super::cost::amount),
             retries: retry.retries,
-            retry_on: retry.rules.iter().map(rule).collect(),
-            min_backoff: span(&retry.min_backoff),
-            max_backoff: span(&retry.max_backoff),
+            retry_on: retry.rules.iter().map(RetryRule::from).collect(),
+            min_backoff: positive_seconds(retry.min_backoff.as_ref()),
+            max_backoff: positive_seconds(retry.max_backoff.as_ref()),
             sequential: spec.sequential,
             reuse: spec.reuse,
             reuse_by_row: spec.reuse_by_row,
             at_most_once: spec.at_most_once,
-            checkpoint: spec.checkpoint.as_ref().map(|one| Checkpoint {
-                path: one.path.clone(),
-                interval: span(&one.interval),
-            }),
+            checkpoint: spec.checkpoint.as_ref().map(Checkpoint::from),
             requeue_exit: some(spec.requeue_exit),
-            results: spec
-                .outputs
-                .iter()
-                .filter(|one| one.to_grid)
-                .map(|one| one.glob.clone())
-                .collect(),
-            streamed: spec
-                .outputs
-                .iter()
-                .filter(|one| one.stream)
-                .map(|one| one.glob.clone())
-                .collect(),
-            after: spec.after.iter().map(after).collect(),
+            results: output_globs(spec, |output| output.to_grid),
+            streamed: output_globs(spec, |output| output.stream),
+            after: spec.after.iter().map(Dependency::from).collect(),
         }
     }
+}
+
+/// A span in seconds; `None` if it is absent or zero.
+fn positive_seconds(span: Option<&prost_types::Duration>) -> Option<f64> {
+    seconds(span).filter(|seconds| *seconds > 0.0)
+}
+
+fn launch_name(launch: v1::Launch) -> &'static str {
+    match launch {
+        v1::Launch::Unspecified | v1::Launch::Each => "each",
+        v1::Launch::First => "first",
+        v1::Launch::Main => "main",
+    }
+}
+
+fn output_globs(spec: &v1::JobSpec, is_wanted: fn(&v1::Output) -> bool) -> Vec<String> {
+    let wanted = spec.outputs.iter().filter(|output| is_wanted(output));
+    wanted.map(|output| output.glob.clone()).collect()
 }
 
 impl Spec {
