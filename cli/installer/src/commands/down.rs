@@ -137,33 +137,20 @@ impl Drop for RestoredCopy<'_> {
 async fn delete(args: &Args, invocation: &Invocation) -> Result<Vec<String>, Failure> {
     let Invocation { state, console, .. } = invocation;
     let name = args.name.as_str();
+
     let mut record = state.require()?;
     change::refuse_older_program(&record)?;
     let is_own = state.ca().exists();
-    if args.keep_data && !is_own {
-        return Err(Failure::conflict(format!("only the machine with the CA of `{name}` can stop and resume it"))
-            .hint("run the command there, or copy your data out of the bucket and leave `--keep-data` out"));
+    if args.keep_data {
+        check_can_keep_data(name, &record, is_own)?;
     }
-    if args.keep_data && record.phase == Phase::DeletingData {
-        return Err(
-            Failure::conflict(format!("the data of `{name}` is partly deleted already"))
-                .hint(format!("finish with `millgrid aws down {name}`")),
-        );
-    }
+
     let terraform = Terraform::find(state.terraform(), *console).await?;
     let account = Account::of(&record).await?;
     terraform.state().wait_until_unlocked(*console).await;
     let outputs = terraform.state().outputs()?;
 
-    let place = format!(
-        "the grid `{name}` in the AWS account {}, {}",
-        account.id, account.region
-    );
-    let mut lines = vec![if args.keep_data {
-        format!("This deletes the machines and the network of {place}.")
-    } else {
-        format!("This permanently deletes {place}, WITH ALL ITS DATA.")
-    }];
+    let mut lines = vec![headline(args, &account)];
     let mut connection = None;
     if !is_own {
         lines.push(format!(
@@ -175,30 +162,13 @@ async fn delete(args: &Args, invocation: &Invocation) -> Result<Vec<String>, Fai
             Ok(made) => unfinished_jobs(connection.insert(made)).await,
             Err(failure) => Err(failure),
         };
-        lines.extend(jobs.unwrap_or_else(|failure| {
-            vec![format!("Jobs may be running; can't list them: {failure}")]
-        }));
-    }
-    if record.settings.with.contains(&Addon::Accelerator) {
-        lines.push(format!(
-            "The accelerator is deleted {}.",
-            Addon::Accelerator.loss()
-        ));
-    }
-    lines.push(
-        if args.keep_data {
-            "Data that is kept:"
-        } else {
-            "Data that is deleted:"
+        match jobs {
+            Ok(jobs) => lines.extend(jobs),
+            Err(failure) => lines.push(format!("Jobs may be running; can't list them: {failure}")),
         }
-        .to_owned(),
-    );
-    lines.extend(
-        stored_data(&account, &outputs)
-            .await
-            .iter()
-            .map(|line| format!("  {line}")),
-    );
+    }
+    lines.extend(consequences(args, &record, &account, &outputs).await);
+
     console.explain(&lines);
     console.confirm_name(name).await?;
 
@@ -211,6 +181,7 @@ async fn delete(args: &Args, invocation: &Invocation) -> Result<Vec<String>, Fai
         ));
     }
     connection::tunnel(state, &record).close().await;
+
     remove_resources(
         &terraform,
         &account,
@@ -222,29 +193,103 @@ async fn delete(args: &Args, invocation: &Invocation) -> Result<Vec<String>, Fai
     if is_own {
         with_contexts(|file| contexts::remove(file, name))?;
     }
-    let mut lines = Vec::new();
+
     if args.keep_data {
-        state.enter(&mut record, Phase::Stopped)?;
-        lines.push(format!(
-            "The grid `{name}` is stopped. Its data stays, and you keep paying for that storage."
-        ));
-        lines.push(format!(
-            "`millgrid aws up {name}` resumes it, and `millgrid aws down {name}` deletes the rest."
-        ));
+        finish_stop(name, state, &mut record)
     } else {
-        let parameters = Parameters::new(&account, state);
-        parameters.delete_all().await?;
-        let others = parameters.remaining().await;
-        state.remove()?;
-        lines.push(format!(
-            "The grid `{name}` is deleted. AWS removes its disabled KMS key after seven days, at no cost."
+        finish_deletion(name, state, &account).await
+    }
+}
+
+/// Refuses `--keep-data` if the grid couldn't be resumed afterwards.
+fn check_can_keep_data(name: &str, record: &GridRecord, is_own: bool) -> Result<(), Failure> {
+    if !is_own {
+        let message = format!("only the machine with the CA of `{name}` can stop and resume it");
+        return Err(Failure::conflict(message).hint(
+            "run the command there, or copy your data out of the bucket and leave `--keep-data` out",
         ));
-        if !others.is_empty() {
-            lines.push(format!(
-                "These parameters stay, because the grid didn't create them: {}",
-                others.join(", ")
-            ));
-        }
+    }
+
+    if record.phase == Phase::DeletingData {
+        let message = format!("the data of `{name}` is partly deleted already");
+        let hint = format!("finish with `millgrid aws down {name}`");
+        return Err(Failure::conflict(message).hint(hint));
+    }
+    Ok(())
+}
+
+/// The first line of the text that the user confirms.
+fn headline(args: &Args, account: &Account) -> String {
+    let place = format!(
+        "the grid `{}` in the AWS account {}, {}",
+        args.name, account.id, account.region
+    );
+
+    if args.keep_data {
+        format!("This deletes the machines and the network of {place}.")
+    } else {
+        format!("This permanently deletes {place}, WITH ALL ITS DATA.")
+    }
+}
+
+/// The lines that say what happens to the accelerator and to the data.
+async fn consequences(
+    args: &Args,
+    record: &GridRecord,
+    account: &Account,
+    outputs: &Outputs,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    if record.settings.with.contains(&Addon::Accelerator) {
+        let loss = Addon::Accelerator.loss();
+        lines.push(format!("The accelerator is deleted {loss}."));
+    }
+
+    let fate = if args.keep_data { "kept" } else { "deleted" };
+    lines.push(format!("Data that is {fate}:"));
+    for line in stored_data(account, outputs).await {
+        lines.push(format!("  {line}"));
+    }
+    lines
+}
+
+/// Records that the grid is stopped, and returns the lines that say so.
+fn finish_stop(
+    name: &str,
+    state: &StateDirectory,
+    record: &mut GridRecord,
+) -> Result<Vec<String>, Failure> {
+    state.enter(record, Phase::Stopped)?;
+
+    Ok(vec![
+        format!(
+            "The grid `{name}` is stopped. Its data stays, and you keep paying for that storage."
+        ),
+        format!(
+            "`millgrid aws up {name}` resumes it, and `millgrid aws down {name}` deletes the rest."
+        ),
+    ])
+}
+
+/// Deletes the grid's parameters and its state directory, and returns the lines that say what is left.
+async fn finish_deletion(
+    name: &str,
+    state: &StateDirectory,
+    account: &Account,
+) -> Result<Vec<String>, Failure> {
+    let parameters = Parameters::new(account, state);
+    parameters.delete_all().await?;
+    let others = parameters.remaining().await;
+    state.remove()?;
+
+    let mut lines = vec![format!(
+        "The grid `{name}` is deleted. AWS removes its disabled KMS key after seven days, at no cost."
+    )];
+    if !others.is_empty() {
+        lines.push(format!(
+            "These parameters stay, because the grid didn't create them: {}",
+            others.join(", ")
+        ));
     }
     Ok(lines)
 }
