@@ -165,12 +165,7 @@ pub fn assemble(
     let script_path = path_in_project(script.as_ref(), &options);
     let mut chunks = Chunks::default();
     let inputs = Inputs::take(&mut options, &mut chunks)?;
-    let script_file = script.as_ref().and_then(|script| script.file.clone());
-    let local_paths = LocalPaths {
-        script: script_file.filter(|file| script_path.is_none() && file.is_file()),
-        by_destination: inputs.local_paths(),
-        task_files: Vec::new(),
-    };
+    let local_paths = local_paths(script.as_ref(), script_path.is_some(), &inputs);
     let dependencies = Dependencies::of(&options);
 
     // The fields that are named here need more than one option. `Options::spec` converts all the others.
@@ -202,10 +197,7 @@ pub fn assemble(
     check_at_most_once(&spec)?;
     inputs::check(&spec, &inputs.sources)?;
 
-    notes.extend(past_start_note(&options));
-    notes.extend(mistakes::outputs_with_chdir(&spec));
-    notes.extend(Overwrites::of_array(&spec));
-    notes.extend(spec.outputs.iter().filter_map(overwrites::doubled_name));
+    add_notes_on_spec(&mut notes, &options, &spec);
 
     let mut overrides = mem::take(&mut options.overrides);
     overrides.fix_columns_of_variables(&spec);
@@ -236,12 +228,7 @@ pub fn assemble(
     // A sweep or a sheet makes the job an array, with one task for each row.
     add_rows(&mut prepared)?;
 
-    // The grid refuses any spec that is too large, but can't name the script as the cause.
-    if let Some(script_name) = script_name
-        && prepared.spec.encoded_len() > SPEC_BYTES
-    {
-        return Err(script::too_large(&script_name));
-    }
+    check_script_fits(&prepared.spec, script_name.as_deref())?;
     Ok(prepared)
 }
 
@@ -329,6 +316,17 @@ fn path_in_project(script: Option<&Script>, options: &Options) -> Option<String>
     script?.path_in(project)
 }
 
+/// The local paths of the script and the inputs. A script that is shipped with the project has none of its own.
+fn local_paths(script: Option<&Script>, is_shipped: bool, inputs: &Inputs) -> LocalPaths {
+    let script_file = script.and_then(|script| script.file.clone());
+
+    LocalPaths {
+        script: script_file.filter(|file| !is_shipped && file.is_file()),
+        by_destination: inputs.local_paths(),
+        task_files: Vec::new(),
+    }
+}
+
 /// The file name of the script, or else of the command's program.
 fn default_name(script: Option<&Script>, command: &[String]) -> String {
     let path = match script {
@@ -394,6 +392,22 @@ fn check_at_most_once(spec: &JobSpec) -> Result<(), Failure> {
         Failure::usage(option, "a job with `--at-most-once` has no next attempt")
             .hint("use only one of them"),
     )
+}
+
+/// The grid refuses any spec that is too large, but can't name the script as the cause.
+fn check_script_fits(spec: &JobSpec, script_name: Option<&str>) -> Result<(), Failure> {
+    match script_name {
+        Some(name) if spec.encoded_len() > SPEC_BYTES => Err(script::too_large(name)),
+        _ => Ok(()),
+    }
+}
+
+/// Adds the notes on settings that are allowed, but probably not meant.
+fn add_notes_on_spec(notes: &mut Vec<String>, options: &Options, spec: &JobSpec) {
+    notes.extend(past_start_note(options));
+    notes.extend(mistakes::outputs_with_chdir(spec));
+    notes.extend(Overwrites::of_array(spec));
+    notes.extend(spec.outputs.iter().filter_map(overwrites::doubled_name));
 }
 
 /// The note for a time of `--at` that is at least a minute ago.

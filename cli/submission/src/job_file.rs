@@ -187,16 +187,16 @@ fn of_text(
     command_line: CommandLine<'_>,
     former_columns: &FormerColumns,
 ) -> Result<Flow, Failure> {
-    let CommandLine {
-        set,
-        options: above,
-        default_queue,
-    } = command_line;
+    let set = command_line.set;
+    let above = command_line.options;
+
     let parsed = parse(document)?;
     let mut vars = variables(&Field::root(document, &parsed, &Vars::default()))?;
     let declared: BTreeSet<String> = vars.names().map(str::to_owned).collect();
-    set.iter()
-        .for_each(|(name, value)| vars.set(name, value.clone()));
+    for (name, value) in set {
+        vars.set(name, value.clone());
+    }
+
     let (top, mut read) = tables(&Field::root(document, &parsed, &vars), folder, above)?;
     if read.is_empty() {
         return Err(
@@ -218,81 +218,47 @@ fn of_text(
 
     let (order, edges) = flow::order(&mut read)?;
     let mut positions = vec![0; read.len()];
-    order
-        .iter()
-        .enumerate()
-        .for_each(|(position, job)| positions[*job] = position);
-    let mut jobs: Vec<Option<PreparedJob>> = Vec::with_capacity(read.len());
-    let mut chunks = Chunks::default();
-    let mut bytes = 0;
-    let scheduled = above.scheduled || top.schedule.is_some();
-    for mut job in read {
-        let above = Options {
-            name: None,
-            scheduled,
-            ..above.clone()
-        };
-        if above.tasks.is_array() {
-            job.options.overrides.replaced_sweep =
-                build::replaced_sweep(&job.options, SweepOrigin::JobFile, former_columns);
-        }
-        if above.input.is_empty() && !job.options.input.is_empty() {
-            job.options.input_folder = Some(folder.to_owned());
-        }
+    for (position, index) in order.iter().enumerate() {
+        positions[*index] = position;
+    }
 
-        let options = above.over(job.options);
-        let built = build::assemble(options, job.script, job.command, default_queue);
-        let mut built = built.map_err(|failure| job::locate(&job.field, failure))?;
+    let scheduled = above.scheduled || top.schedule.is_some();
+    let mut jobs = Vec::with_capacity(read.len());
+    let mut chunks = Chunks::default();
+    let mut spec_bytes = 0;
+    for job in read {
+        let mut built = build_job(job, command_line, scheduled, folder, former_columns)?;
+
         // The columns of a pipe are known only now.
-        if let Some(row) = built.first_rows.first().filter(|_| !set.is_empty()) {
+        if !set.is_empty()
+            && let Some(row) = built.first_rows.first()
+        {
             known_columns.extend(rows::columns_of_row(row));
         }
-        bytes += built.spec.encoded_len();
-        if bytes > MAX_SUBMIT_BYTES {
-            let most = MAX_SUBMIT_BYTES >> 20;
-            return Err(Failure::usage(
-                "",
-                format!(
-                    "{}: the jobs take more than {most} MiB together",
-                    document.name
-                ),
-            )
-            .hint("split the file, or pass a long script as an input, which is stored once"));
-        }
-        let rows = vars.charge(built.first_rows.iter().map(String::len).sum());
-        rows.map_err(|problem| Failure::usage("", format!("{}: {problem}", document.name)))?;
+
+        spec_bytes += built.spec.encoded_len();
+        check_submit_size(document, spec_bytes)?;
+        let row_bytes = built.first_rows.iter().map(String::len).sum();
+        vars.charge(row_bytes)
+            .map_err(|problem| Failure::usage("", format!("{}: {problem}", document.name)))?;
+
         // Jobs often share files, which are then kept and uploaded once.
         chunks.append(std::mem::take(&mut built.chunks))?;
-        jobs.push(Some(built));
+        jobs.push(built);
     }
+
     for (name, _) in set {
-        if !vars.was_used(name) && !declared.contains(name) && !known_columns.contains(name) {
-            let known: Vec<String> = declared
-                .union(&known_columns)
-                .take(SHOWN_NAMES)
-                .map(|name| format!("`{name}`"))
-                .collect();
-            let known = if known.is_empty() {
-                "it has no variables and no columns".to_owned()
-            } else {
-                format!("there are {}", known.join(", "))
-            };
-            return Err(Failure::usage(
-                "set",
-                format!(
-                    "nothing in {} is called `{{{name}}}`; {known}",
-                    document.name
-                ),
-            )
-            .hint("use it as a placeholder in the file, or leave this `--set` out"));
+        let is_known =
+            vars.was_used(name) || declared.contains(name) || known_columns.contains(name);
+        if !is_known {
+            return Err(unknown_name(document, name, &declared, &known_columns));
         }
     }
-    let mut jobs: Vec<PreparedJob> = order
-        .into_iter()
-        .filter_map(|job| jobs[job].take())
-        .collect();
+
+    let mut jobs = in_order(jobs, &order);
     flow::check_outputs(&jobs).map_err(|failure| failure.at(document.name))?;
     jobs[0].chunks = chunks;
+
     Ok(Flow {
         jobs,
         edges,
@@ -300,6 +266,77 @@ fn of_text(
         request_id: top.request_id,
         schedule: top.schedule,
     })
+}
+
+/// Builds one job of a file. The command line's options override the job's own, except for the name.
+fn build_job(
+    mut job: Job<'_>,
+    command_line: CommandLine<'_>,
+    scheduled: bool,
+    folder: &Path,
+    former_columns: &FormerColumns,
+) -> Result<PreparedJob, Failure> {
+    let above = Options {
+        name: None,
+        scheduled,
+        ..command_line.options.clone()
+    };
+
+    if above.tasks.is_array() {
+        job.options.overrides.replaced_sweep =
+            build::replaced_sweep(&job.options, SweepOrigin::JobFile, former_columns);
+    }
+
+    let has_inputs_from_file = above.input.is_empty() && !job.options.input.is_empty();
+    if has_inputs_from_file {
+        job.options.input_folder = Some(folder.to_owned());
+    }
+
+    let options = above.over(job.options);
+    let built = build::assemble(options, job.script, job.command, command_line.default_queue);
+    built.map_err(|failure| job::locate(&job.field, failure))
+}
+
+fn check_submit_size(document: Document<'_>, spec_bytes: usize) -> Result<(), Failure> {
+    if spec_bytes <= MAX_SUBMIT_BYTES {
+        return Ok(());
+    }
+
+    let file = document.name;
+    let most = MAX_SUBMIT_BYTES >> 20;
+    let message = format!("{file}: the jobs take more than {most} MiB together");
+    Err(Failure::usage("", message)
+        .hint("split the file, or pass a long script as an input, which is stored once"))
+}
+
+/// The failure for a name in `--set` that the file doesn't use.
+fn unknown_name(
+    document: Document<'_>,
+    name: &str,
+    declared: &BTreeSet<String>,
+    columns: &BTreeSet<String>,
+) -> Failure {
+    let shown = declared.union(columns).take(SHOWN_NAMES);
+    let names: Vec<String> = shown.map(|name| format!("`{name}`")).collect();
+    let known = if names.is_empty() {
+        "it has no variables and no columns".to_owned()
+    } else {
+        format!("there are {}", names.join(", "))
+    };
+
+    let file = document.name;
+    let message = format!("nothing in {file} is called `{{{name}}}`; {known}");
+    Failure::usage("set", message)
+        .hint("use it as a placeholder in the file, or leave this `--set` out")
+}
+
+/// Rearranges the jobs; `order` has the index of each.
+fn in_order(jobs: Vec<PreparedJob>, order: &[usize]) -> Vec<PreparedJob> {
+    let mut left: Vec<Option<PreparedJob>> = jobs.into_iter().map(Some).collect();
+    order
+        .iter()
+        .filter_map(|index| left[*index].take())
+        .collect()
 }
 
 /// Rewrites `resources = [a, b, c]` as `resources = a` and `alternatives = [b, c]`, so that each has its own default.
