@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -248,67 +249,27 @@ fn check(written: Keys) -> Result<Config, Problem> {
     let images = downloads::images(&written, store_mib)?;
     let input_servers = downloads::inputs(&written)?;
     let outage_timeout = outage_timeout(written.outage_timeout.as_deref())?;
-    let endpoints = written
-        .endpoints
-        .filter(|all| !all.is_empty())
-        .ok_or(Problem::Missing("endpoints"))?;
-    if let Some(odd) = endpoints.iter().find(|url| !url.starts_with("https://")) {
-        let problem = format!("`{odd}` is not an HTTPS URL; write e.g. `https://127.0.0.1:7070`");
-        return Err(Problem::Value {
-            key: "endpoints",
-            problem,
-        });
-    }
-    if let Some(address) = written
-        .address
-        .filter(|address| address.is_unspecified() || address.is_multicast())
-    {
-        let problem = format!(
-            "other workers can't connect to `{address}`; write one of this machine's addresses"
-        );
-        return Err(Problem::Value {
-            key: "address",
-            problem,
-        });
-    }
-    let state_dir = make(
-        "state_dir",
-        written.state_dir.ok_or(Problem::Missing("state_dir"))?,
-    )?;
+
+    let endpoints = check_endpoints(written.endpoints)?;
+    check_address(written.address)?;
+
+    let state_dir = written.state_dir.ok_or(Problem::Missing("state_dir"))?;
+    let state_dir = make("state_dir", state_dir)?;
     check_executable(&state_dir)?;
-    let scratch = make(
-        "scratch",
-        written.scratch.unwrap_or_else(|| state_dir.join("scratch")),
-    )?;
-    let task_users =
-        TaskUsers::read(written.task_users.as_deref()).map_err(|problem| Problem::Value {
-            key: "task_users",
-            problem,
-        })?;
-    let task_accounts = task_accounts(&written.task_accounts.unwrap_or_default(), task_users)?;
+    let scratch = written.scratch.unwrap_or_else(|| state_dir.join("scratch"));
+    let scratch = make("scratch", scratch)?;
     let secrets_dir = written.secrets_dir.unwrap_or_else(|| SECRETS.into());
-    if task_users != TaskUsers::Worker {
+
+    let task_users = task_users(written.task_users.as_deref())?;
+    let task_accounts = task_accounts(&written.task_accounts.unwrap_or_default(), task_users)?;
+    if task_users == TaskUsers::Worker {
+        refuse_required_sandbox(&sandbox)?;
+    } else {
         check_mounts(&images.mounts, [&state_dir, &secrets_dir])?;
         check_ways(&state_dir, &scratch)?;
-    } else if sandbox.is_required() {
-        let key = if sandbox.mode == SandboxMode::Required {
-            "sandbox"
-        } else {
-            "sandbox_network"
-        };
-        let problem = "a sandbox needs a user for each task; start the worker as root, without `task_users = \"none\"`";
-        return Err(Problem::Value {
-            key,
-            problem: problem.to_owned(),
-        });
     }
-    let cpus = written.cpus.unwrap_or_else(machine::cpus);
-    if !(0.001..=1e6).contains(&cpus) {
-        return Err(Problem::Value {
-            key: "cpus",
-            problem: format!("{cpus} is not between 0.001 and 1000000"),
-        });
-    }
+
+    let cpu_milli = cpu_milli(written.cpus)?;
     let memory_mib = match written.memory {
         Some(text) => mib("memory", &text)?,
         None => machine::memory_mib(),
@@ -317,44 +278,20 @@ fn check(written: Keys) -> Result<Config, Problem> {
         Some(text) => mib("scratch_size", &text)? / 1024,
         None => machine::free_disk_gib(&scratch),
     };
+
     let cert_pem = pem("cert", written.cert.clone())?;
-    let certified = Certificate::read(&cert_pem)
-        .map_err(|problem| Problem::Value {
-            key: "cert",
-            problem: problem.to_owned(),
-        })?
-        .name;
-    if let Some(name) = written.name.filter(|name| *name != certified) {
-        let problem = format!(
-            "it is `{name}`, but the certificate belongs to `{certified}`; remove `name`, or issue \
-                               a certificate with `millgrid cluster issue-cert`"
-        );
-        return Err(Problem::Value {
-            key: "name",
-            problem,
-        });
-    }
-    let file = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
+    let name = certified_name(&cert_pem, written.name)?;
     let files = joining::Files {
-        ca: file(&written.ca),
-        cert: file(&written.cert),
-        key: file(&written.key),
+        ca: written.ca.clone().unwrap_or_default(),
+        cert: written.cert.unwrap_or_default(),
+        key: written.key.clone().unwrap_or_default(),
     };
-    let expected_gpus = written.expected_gpus.unwrap_or(0);
-    if expected_gpus > proto::limits::GPUS {
-        return Err(Problem::Value {
-            key: "expected_gpus",
-            problem: format!("{expected_gpus} is more than {}", proto::limits::GPUS),
-        });
-    }
-    let inventory = if written.gpus == Some(0) {
-        Inventory::default()
-    } else {
-        Inventory::open(&state_dir, expected_gpus)
-    };
+
+    let inventory = gpu_inventory(written.gpus, written.expected_gpus, &state_dir)?;
+
     Ok(Config {
         files,
-        name: certified,
+        name,
         is_container: written.container,
         pool: written.pool.unwrap_or_else(|| "local".to_owned()),
         endpoints,
@@ -373,7 +310,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
         secrets_dir,
         parameters: Arc::new(Parameters::new(written.s3_region.clone())),
         capacity: Capacity {
-            cpu_milli: (cpus * 1000.0).round() as u64,
+            cpu_milli,
             memory_mib,
             gpus: written.gpus.unwrap_or_else(|| inventory.slots()),
             scratch_gib,
@@ -392,6 +329,119 @@ fn check(written: Keys) -> Result<Config, Problem> {
         outage_timeout,
         log: written.log.unwrap_or_default(),
     })
+}
+
+fn check_endpoints(endpoints: Option<Vec<String>>) -> Result<Vec<String>, Problem> {
+    let endpoints = endpoints.unwrap_or_default();
+    if endpoints.is_empty() {
+        return Err(Problem::Missing("endpoints"));
+    }
+
+    if let Some(odd) = endpoints.iter().find(|url| !url.starts_with("https://")) {
+        let problem = format!("`{odd}` is not an HTTPS URL; write e.g. `https://127.0.0.1:7070`");
+        return Err(Problem::Value {
+            key: "endpoints",
+            problem,
+        });
+    }
+    Ok(endpoints)
+}
+
+fn check_address(address: Option<IpAddr>) -> Result<(), Problem> {
+    let Some(address) = address else {
+        return Ok(());
+    };
+
+    if address.is_unspecified() || address.is_multicast() {
+        let problem = format!(
+            "other workers can't connect to `{address}`; write one of this machine's addresses"
+        );
+        return Err(Problem::Value {
+            key: "address",
+            problem,
+        });
+    }
+    Ok(())
+}
+
+fn task_users(text: Option<&str>) -> Result<TaskUsers, Problem> {
+    TaskUsers::read(text).map_err(|problem| Problem::Value {
+        key: "task_users",
+        problem,
+    })
+}
+
+/// Fails if the settings require a sandbox, which tasks that run as the worker can't have.
+fn refuse_required_sandbox(sandbox: &SandboxSettings) -> Result<(), Problem> {
+    if !sandbox.is_required() {
+        return Ok(());
+    }
+
+    let key = if sandbox.mode == SandboxMode::Required {
+        "sandbox"
+    } else {
+        "sandbox_network"
+    };
+    let problem = "a sandbox needs a user for each task; start the worker as root, without `task_users = \"none\"`";
+    Err(Problem::Value {
+        key,
+        problem: problem.to_owned(),
+    })
+}
+
+/// The configured CPUs, or else the machine's, in thousandths.
+fn cpu_milli(cpus: Option<f64>) -> Result<u64, Problem> {
+    let cpus = cpus.unwrap_or_else(machine::cpus);
+    if !(0.001..=1e6).contains(&cpus) {
+        return Err(Problem::Value {
+            key: "cpus",
+            problem: format!("{cpus} is not between 0.001 and 1000000"),
+        });
+    }
+    Ok((cpus * 1000.0).round() as u64)
+}
+
+/// The worker's name in its certificate. A configured name must be the same.
+fn certified_name(cert_pem: &str, configured: Option<String>) -> Result<String, Problem> {
+    let certificate = Certificate::read(cert_pem).map_err(|problem| Problem::Value {
+        key: "cert",
+        problem: problem.to_owned(),
+    })?;
+    let certified = certificate.name;
+
+    if let Some(name) = configured
+        && name != certified
+    {
+        let problem = format!(
+            "it is `{name}`, but the certificate belongs to `{certified}`; remove `name`, or issue \
+             a certificate with `millgrid cluster issue-cert`"
+        );
+        return Err(Problem::Value {
+            key: "name",
+            problem,
+        });
+    }
+    Ok(certified)
+}
+
+/// The machine's GPUs. With `gpus = 0` they aren't looked for.
+fn gpu_inventory(
+    offered: Option<u32>,
+    expected: Option<u32>,
+    state_dir: &Path,
+) -> Result<Inventory, Problem> {
+    let expected = expected.unwrap_or(0);
+    if expected > proto::limits::GPUS {
+        return Err(Problem::Value {
+            key: "expected_gpus",
+            problem: format!("{expected} is more than {}", proto::limits::GPUS),
+        });
+    }
+
+    if offered == Some(0) {
+        return Ok(Inventory::default());
+    }
+    Ok(Inventory::open(state_dir, expected))
 }
 
 /// The labels given, and those that every worker knows of itself.
@@ -537,187 +587,4 @@ fn mib(key: &'static str, text: &str) -> Result<u64, Problem> {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    fn folder() -> tempfile::TempDir {
-        let folder = tempfile::tempdir().unwrap();
-        for name in ["ca.pem", "w.key"] {
-            std::fs::write(folder.path().join(name), name).unwrap();
-        }
-        let mut parameters = rcgen::CertificateParams::new(Vec::new()).unwrap();
-        parameters
-            .distinguished_name
-            .push(rcgen::DnType::CommonName, "w1");
-        let certificate = parameters
-            .self_signed(&rcgen::KeyPair::generate().unwrap())
-            .unwrap();
-        std::fs::write(folder.path().join("w.pem"), certificate.pem()).unwrap();
-        folder
-    }
-
-    fn read(folder: &Path, extra: &str, flags: Keys) -> Result<Config, String> {
-        let path = folder.join("worker.toml");
-        let at = folder.display();
-        let text = format!(
-            "name = 'w1'\nendpoints = ['https://127.0.0.1:7070']\nca = '{at}/ca.pem'\ncert = '{at}/w.pem'\n\
-             key = '{at}/w.key'\nstate_dir = '{at}/state'\ntask_users = 'none'\n{extra}"
-        );
-        std::fs::write(&path, text).unwrap();
-        super::read(&Keys {
-            config: Some(path),
-            ..flags
-        })
-        .map(|(config, _)| config)
-        .map_err(|problem| problem.to_string())
-    }
-
-    #[test]
-    fn a_file_is_read_and_flags_go_before_it() {
-        let folder = folder();
-        let flags = Keys {
-            cpus: Some(1.5),
-            ..Keys::default()
-        };
-        let config = read(
-            folder.path(),
-            "cpus = 4\nmemory = '1.5G'\nlabels = { zone = 'a' }",
-            flags,
-        )
-        .unwrap();
-        assert_eq!(
-            (config.capacity.cpu_milli, config.capacity.memory_mib),
-            (1500, 1536)
-        );
-        assert_eq!(config.labels["zone"], "a");
-        assert_eq!(config.labels["architecture"], std::env::consts::ARCH);
-        assert!(
-            !config.redacted().contains("w.key"),
-            "the key is never printed"
-        );
-        // Lists come as comma-separated text, as in an environment variable.
-        let keys: Keys =
-            serde_json::from_value(serde_json::json!({ "endpoints": "https://a:1, https://b:2" }))
-                .unwrap();
-        assert_eq!(keys.endpoints.unwrap(), ["https://a:1", "https://b:2"]);
-    }
-
-    #[test]
-    fn no_sandbox_goes_before_the_file() {
-        let folder = folder();
-        let flags = Keys {
-            no_sandbox: true,
-            ..Keys::default()
-        };
-        assert_eq!(
-            read(folder.path(), "sandbox = 'required'", flags)
-                .unwrap()
-                .sandbox
-                .mode,
-            SandboxMode::Off
-        );
-    }
-
-    #[test]
-    fn sizes_are_those_of_the_command_line() {
-        let folder = folder();
-        for (text, expected) in [
-            ("2GB", 2048),
-            ("2GiB", 2048),
-            ("2 G", 2048),
-            ("2g", 2048),
-            ("1025K", 1),
-        ] {
-            let config = read(
-                folder.path(),
-                &format!("memory = '{text}'"),
-                Keys::default(),
-            )
-            .unwrap();
-            assert_eq!(config.capacity.memory_mib, expected, "{text}");
-        }
-    }
-
-    #[test]
-    fn a_certificate_may_stand_behind_its_key() {
-        let folder = folder();
-        let path = folder.path().join("w.pem");
-        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
-        std::fs::write(&path, key + &std::fs::read_to_string(&path).unwrap()).unwrap();
-        assert_eq!(read(folder.path(), "", Keys::default()).unwrap().name, "w1");
-    }
-
-    #[test]
-    fn a_byte_order_mark_is_no_part_of_a_file() {
-        let folder = folder();
-        read(folder.path(), "", Keys::default()).unwrap();
-        let path = folder.path().join("worker.toml");
-        let text = std::fs::read_to_string(&path).unwrap();
-        std::fs::write(&path, format!("\u{feff}{text}")).unwrap();
-        assert_eq!(
-            super::read(&Keys {
-                config: Some(path),
-                ..Keys::default()
-            })
-            .unwrap()
-            .0
-            .name,
-            "w1"
-        );
-    }
-
-    #[test]
-    fn what_is_wrong_is_named() {
-        let folder = folder();
-        for (extra, named) in [
-            ("memry = '8G'", "memry"),
-            ("memory = '8'", "memory"),
-            ("memory = '8GG'", "memory"),
-            ("memory = '1 6G'", "memory"),
-            ("cpus = 0", "cpus"),
-            ("sandbox = 'yes'", "required"),
-            ("sandbox = 'required'", "task_users"),
-            ("sandbox_network = 'none'", "task_users"),
-            ("sandbox = 'off'\nsandbox_network = 'none'", "`off`"),
-            ("sandbox_writable = ['/']", "sandbox_writable"),
-            ("sandbox_writable = ['.']", "absolute"),
-            ("sandbox_readable = ['/no/such']", "sandbox_readable"),
-            ("task_accounts = ['token:bob=bob']", "task_users"),
-            ("task_processes = 0", "task_processes"),
-            ("task_log_size = '1K'", "task_log_size"),
-            ("gpus = 'many'", "gpus"),
-            ("outage_timeout = '10'", "outage_timeout"),
-            ("outage_timeout = '25h'", "outage_timeout"),
-            ("cpus = -1.0", "cpus"),
-        ] {
-            let problem = read(folder.path(), extra, Keys::default()).unwrap_err();
-            assert!(problem.contains(named), "{extra}: {problem}");
-        }
-        if test_needs::Need::OtherUsers.is_met() {
-            let closed = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-            std::fs::set_permissions(folder.path(), closed).unwrap();
-            let flags = Keys {
-                task_users: Some("200000-265535".to_owned()),
-                ..Keys::default()
-            };
-            let problem = read(folder.path(), "", flags).unwrap_err();
-            assert!(problem.contains("`state_dir`"), "{problem}");
-            assert!(
-                problem.contains(&*folder.path().to_string_lossy()),
-                "{problem}"
-            );
-        }
-        let flags = Keys {
-            name: Some("w2".to_owned()),
-            ..Keys::default()
-        };
-        let problem = read(folder.path(), "", flags).unwrap_err();
-        assert!(problem.contains("`w2`"), "{problem}");
-        assert!(problem.contains("`w1`"), "{problem}");
-        let problem = super::read(&Keys::default()).unwrap_err().to_string();
-        assert!(problem.contains("endpoints"), "{problem}");
-        assert!(problem.contains("MILLGRID_WORKER_ENDPOINTS"), "{problem}");
-    }
-}
+mod tests;
