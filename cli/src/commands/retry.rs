@@ -19,7 +19,7 @@ use cli_base::{
         resources,
     },
     tracking::targets::{SelectedJobs, Targets},
-    view::some,
+    view::{some, warning},
 };
 use proto::{
     limits::DEPENDENTS_LOOKED_AT,
@@ -209,8 +209,8 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
             discard_checkpoint: args.discard_checkpoint && spec.checkpoint.is_some(),
             ..change::variables(args.env.clone(), &spec)?
         };
-        for warning in change::variable_warnings(&change, &spec) {
-            context.note(&warning);
+        for text in change::variable_warnings(&change, &spec) {
+            context.note(&text);
         }
         if let Some(project) = &mut project {
             project.add_to(&mut change, &spec, &grid, context).await?;
@@ -225,7 +225,9 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
             notes::project(&before, context);
         }
         if args.discard_checkpoint && spec.checkpoint.is_none() {
-            context.note(&format!("job {job_id} has no checkpoint to discard"));
+            context.note(
+                &warning::NO_CHECKPOINT.tag(format!("job {job_id} has no checkpoint to discard")),
+            );
         }
         if args.failed {
             notes::left_cancelled(&before, context);

@@ -85,11 +85,11 @@ impl<'a> NewProject<'a> {
         };
         change.project = new.project().cloned();
         if old.fork_server.is_some() {
-            context.note("warning: Python functions that were sent by value, as from `__main__`, stay as submitted");
+            context.note(&warning::NOT_REPLACED.tag("warning: Python functions that were sent by value, as from `__main__`, stay as submitted"));
         } else if let Some(script) = self.script(old)? {
             change.script = script.into();
         } else if !old.script.is_empty() {
-            context.note("warning: the job's script didn't come from its project, and stays as it was submitted");
+            context.note(&warning::NOT_REPLACED.tag("warning: the job's script didn't come from its project, and stays as it was submitted"));
         }
         let archives = old
             .archives
@@ -103,9 +103,9 @@ impl<'a> NewProject<'a> {
             match new.files.iter().find(|file| file.path == *path) {
                 Some(file) => change.files.push(file.clone()),
                 None if is_environment || self.directory.join(path).exists() => {
-                    context.note(&format!(
+                    context.note(&warning::NOT_REPLACED.tag(format!(
                         "`{path}` was sent apart from the project, and stays as it was submitted"
-                    ));
+                    )));
                 }
                 None => {}
             }

@@ -12,7 +12,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use cli_base::{local::user_state, terminal::one_line, view::advice::named_files};
+use cli_base::{
+    local::user_state,
+    terminal::one_line,
+    view::{advice::named_files, warning},
+};
 use proto::{
     archives::PROJECT_PATH,
     v1::{Archive, Job, JobChange, JobSpec, LocalFile},
@@ -106,11 +110,11 @@ impl Edits {
             && let Some(directory) = self.edited(archive_key(project), true).first()
         {
             let directory = one_line(directory);
-            warnings.push(format!(
+            warnings.push(warning::EDITED_FILES.tag(format!(
                 "warning: job {id} runs the old copy of `{directory}`, which has changed since; to send the new one, \
                  retry with `--ship {}`",
                 shlex::try_quote(&directory).unwrap_or_default()
-            ));
+            )));
         }
 
         let mut edited = Vec::new();
@@ -118,11 +122,11 @@ impl Edits {
             edited.extend(self.edited(key, false));
         }
         if !edited.is_empty() {
-            warnings.push(format!(
+            warnings.push(warning::EDITED_FILES.tag(format!(
                 "warning: job {id} runs the old copy of {}, which has changed since; a retry can't replace it, so submit \
                  the job again to send the new one",
                 one_line(&named_files(&edited))
-            ));
+            )));
         }
         warnings
     }

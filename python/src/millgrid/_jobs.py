@@ -31,6 +31,7 @@ from ._spec import Time
 from ._stragglers import Straggler, stragglers_in
 from ._text import one_line
 from ._views import Event, Explanation, JobInfo, OutputObject, Progress, Task, TaskCounts, Tasks
+from ._warnings import Kind
 from ._wire import (
     CALLS_VARIABLE,
     CANCEL_JOB,
@@ -158,7 +159,7 @@ class Job:
         files = JobFiles(self._client, job, Selection(_selection(indexes), revision=revision))
         found = sorted(map(OutputObject.of, files), key=lambda one: one.index)
         _out_of_date.warn(self._client._grid, job)
-        _provenance.warn(self._client._grid, job)
+        _provenance.warn(self._client._grid, job, revision)
         return found
 
     def provenance(
@@ -494,10 +495,10 @@ class Job:
             request.change.CopyFrom(change)
         retries.retry(before, request)
         if ship is None and any(archive.path == "." for archive in before.spec.archives):
-            logger.warning("millgrid: job %d runs its project as it was last shipped; `ship=` sends changes", self.id)
+            Kind.OLD_PROJECT.log(f"job {self.id} runs its project as it was last shipped; `ship=` sends changes")
         if failed and before.spec.max_failures and before.tasks.cancelled:
             left_out = "`failed=True` leaves out the tasks that `max_failures` cancelled"
-            logger.warning("millgrid: job %d: %s; `retry(unfinished=True)` runs them too", self.id, left_out)
+            Kind.CANCELLED_NOT_RETRIED.log(f"job {self.id}: {left_out}; `retry(unfinished=True)` runs them too")
         return self
 
     def _rerun(self, index: int) -> None:

@@ -11,6 +11,7 @@ from ._errors import MillgridError
 from ._grid import Grid
 from ._notice import logger
 from ._text import one_line
+from ._warnings import Kind
 from ._wire import CALLS_VARIABLE, LIST_RESULTS, RESULTS_RULES, jobs, results
 
 #: The most pages that are read for a job's warnings, and the time after which no further one is asked for.
@@ -63,34 +64,35 @@ def of_tasks(
     return {index: provenance for page in _pages(grid, request) for index, provenance in page.items()}
 
 
-def warn(grid: Grid, job: jobs.Job) -> None:
-    """Logs the `warnings` of a job."""
-    for warning in warnings(grid, job):
+def warn(grid: Grid, job: jobs.Job, revision: int | None = None) -> None:
+    """Logs the `warnings` of a job's present results, or of those of one revision."""
+    for warning in warnings(grid, job, revision):
         logger.warning("millgrid: job %d: %s", job.id, warning)
 
 
-def warnings(grid: Grid, job: jobs.Job) -> list[str]:
+def warnings(grid: Grid, job: jobs.Job, revision: int | None = None) -> list[str]:
     """Sentences about inputs that were published unchanged, and about inputs of which tasks read different versions.
 
     Only the first tasks of a large job are looked at.
     """
     spec = job.spec
     has_inputs = spec.inputs or spec.files or any(archive.path != "." for archive in spec.archives)
-    if not (has_inputs and spec.outputs and job.tasks.succeeded):
+    if not (has_inputs and spec.outputs and (job.tasks.succeeded or revision is not None)):
         return []
 
     tasks: dict[int, Provenance] = {}
+    request = results.ListResultsRequest(job_id=job.id, revision=revision)
     deadline = time.monotonic() + _PAGING_SECONDS
     try:
-        for page in itertools.islice(_pages(grid, results.ListResultsRequest(job_id=job.id)), _MAX_PAGES):
+        for page in itertools.islice(_pages(grid, request), _MAX_PAGES):
             tasks.update(page)
             if time.monotonic() > deadline:
                 break
         # The runner of a call is an input too, and `*` matches it.
-        unchanged = [] if CALLS_VARIABLE in spec.env else _unchanged_inputs(grid, job.id, tasks)
+        unchanged = [] if CALLS_VARIABLE in spec.env else _unchanged_inputs(grid, job.id, revision, tasks)
     except MillgridError:  # That is no reason to withhold the results.
         unchanged = []
-    return unchanged + mixed_inputs(tasks)
+    return [*map(Kind.UNCHANGED_INPUT.tag, unchanged), *map(Kind.MIXED_INPUTS.tag, mixed_inputs(tasks))]
 
 
 def mixed_inputs(tasks: Mapping[int, Provenance]) -> list[str]:
@@ -154,7 +156,7 @@ def _of_task(task: results.PublishingTask, page: results.ListResultsResponse) ->
     )
 
 
-def _unchanged_inputs(grid: Grid, job_id: int, tasks: Mapping[int, Provenance]) -> list[str]:
+def _unchanged_inputs(grid: Grid, job_id: int, revision: int | None, tasks: Mapping[int, Provenance]) -> list[str]:
     """The sentence about the tasks that have published an unchanged input, with the other files of the first."""
     indexes = sorted(index for index, provenance in tasks.items() if provenance.unchanged_input_count)
     if not indexes:
@@ -162,7 +164,8 @@ def _unchanged_inputs(grid: Grid, job_id: int, tasks: Mapping[int, Provenance]) 
     first = indexes[0]
     ranges = [jobs.IndexRange(first=first, last=first, step=1)]
 
-    published = grid.call(LIST_RESULTS, results.ListResultsRequest(job_id=job_id, ranges=ranges)).files
+    request = results.ListResultsRequest(job_id=job_id, ranges=ranges, revision=revision)
+    published = grid.call(LIST_RESULTS, request).files
     sentence = f"{named_tasks(indexes)} published an unchanged input"
     sentence += next((f", `{one_line(file.path)}`" for file in published if file.unchanged_input), "")
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict, Union
 
 from . import _commands
 from . import _grammar as grammar
-from . import _rows, _sweeps
+from . import _rows, _sweeps, _unused_names
 from ._env import Env
 from ._files import Inputs, Store, add_inputs, check_below, check_inputs
 from ._grammar import CHUNK_BYTES, refuse
@@ -230,13 +230,19 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     add_outputs(spec, options.get("outputs", {}))
     _resuming(spec, options)
     add_inputs(spec, options.get("inputs", {}), store, archives)
-    _sweeps.warn_of_mistakes(spec, _check_placeholders(spec, scheduled))
+    used = _check_placeholders(spec, scheduled)
+    _sweeps.warn_of_mistakes(spec, used)
+    sources = [source for _, source in check_inputs(options.get("inputs", {}))]
+    if unused := _unused_names.warning(spec, options.get("sweep", ()), used, project.directory, sources):
+        warnings.warn(unused, stacklevel=3)
     if spec.reuse_by_row:
         _sweeps.warn_of_index(spec)
     if task_files.found:
         archives.add_task_files(spec, task_files.found, store)
     project.add_to(spec, archives, store, same_python=same_python)
     launcher.wrap(spec, project, archives, store)
+    # The command line lists the project first, and the order is part of the key for reuse.
+    spec.archives.sort(key=lambda archive: archive.path != ".")
     if script and spec.ByteSize() > grammar.MAX_SPEC_BYTES:
         hint = "pass data and programs as `inputs`, or install them on the workers"
         raise refuse("script", f"it is too large: a job has {grammar.MAX_SPEC_BYTES >> 10} KiB in all", hint)
@@ -346,7 +352,7 @@ def _retries(spec: jobs.JobSpec, options: Needs) -> None:
         rules = rules or grammar.retry_rules("retry_on", ("exit_code", "signal", "out_of_memory", "time_limit", *stalled))
         if not spec.retry.retries:
             message = "`mem_growth` has no effect without `retries`, because only a retry gets more memory"
-            warnings.warn(f"{message}; add `retries=3`, for example", stacklevel=5)
+            warnings.warn(Kind.GROWTH_WITHOUT_RETRIES.tag(f"{message}; add `retries=3`, for example"), stacklevel=5)
         if all(rule.cause != jobs.CAUSE_OUT_OF_MEMORY for rule in rules):
             rules.append(jobs.RetryRule(cause=jobs.CAUSE_OUT_OF_MEMORY))
         for rule in rules:

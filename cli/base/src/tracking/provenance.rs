@@ -21,6 +21,7 @@ use crate::{
     view::{
         advice::named_files,
         provenance::{Provenance, mixed_inputs, named_tasks},
+        warning,
     },
 };
 
@@ -60,23 +61,41 @@ pub async fn of_task(grid: &client::Grid, task: &Task) -> Option<Provenance> {
 
 /// Prints the [`warnings`] of a job.
 pub async fn tell(job: &Job, grid: &client::Grid, context: &Context) {
+    tell_of_revision(job, None, grid, context).await;
+}
+
+/// Prints the [`warnings`] of a job's present results, or of those of one revision.
+pub async fn tell_of_revision(
+    job: &Job,
+    revision: Option<u32>,
+    grid: &client::Grid,
+    context: &Context,
+) {
     if context.globals.quiet {
         return;
     }
-    for warning in warnings(job, grid).await {
-        context.note(&format!("warning: job {}: {warning}", job.id));
+    for sentence in warnings_of_revision(job, revision, grid).await {
+        context.note(&format!("warning: job {}: {sentence}", job.id));
     }
 }
 
 /// Sentences about inputs that were published unchanged, and about inputs of which the tasks read different versions.
 /// Only the first tasks of a large job are looked at.
 pub async fn warnings(job: &Job, grid: &client::Grid) -> Vec<String> {
-    let has_results = job.tasks.unwrap_or_default().succeeded > 0;
+    warnings_of_revision(job, None, grid).await
+}
+
+async fn warnings_of_revision(
+    job: &Job,
+    revision: Option<u32>,
+    grid: &client::Grid,
+) -> Vec<String> {
+    let has_results = revision.is_some() || job.tasks.unwrap_or_default().succeeded > 0;
     if !has_results || !job.spec.as_deref().is_some_and(has_inputs_and_outputs) {
         return Vec::new();
     }
 
-    let found = timeout(TIMEOUT, find_warnings(job.id, grid)).await;
+    let found = timeout(TIMEOUT, find_warnings(job.id, revision, grid)).await;
     found.unwrap_or_default()
 }
 
@@ -99,10 +118,10 @@ pub async fn checkpoint_warning(job: &Job, grid: &client::Grid) -> Option<String
 
     let indexes: Vec<u64> = tasks.iter().map(|task| task.index).collect();
     (!indexes.is_empty()).then(|| {
-        format!(
+        warning::OLD_CHECKPOINT.tag(format!(
             "{} resumed any checkpoint that earlier code had saved; `retry --discard-checkpoint` starts over",
             named_tasks(&indexes)
-        )
+        ))
     })
 }
 
@@ -143,23 +162,27 @@ fn has_inputs_and_outputs(spec: &JobSpec) -> bool {
     has_inputs && !spec.outputs.is_empty()
 }
 
-async fn find_warnings(job_id: u64, grid: &client::Grid) -> Vec<String> {
+async fn find_warnings(job_id: u64, revision: Option<u32>, grid: &client::Grid) -> Vec<String> {
     let request = ListResultsRequest {
         job_id,
+        revision,
         ..ListResultsRequest::default()
     };
     let start = Instant::now();
     let goes_on = move |pages: usize| pages < MAX_PAGES && start.elapsed() < PAGING_TIME;
     let tasks = list(grid, request, goes_on).await.unwrap_or_default();
 
-    let mut warnings = Vec::from_iter(unchanged_inputs(job_id, &tasks, grid).await);
-    warnings.extend(mixed_inputs(&tasks));
+    let mut warnings = Vec::from_iter(unchanged_inputs(job_id, revision, &tasks, grid).await);
+    for sentence in mixed_inputs(&tasks) {
+        warnings.push(warning::MIXED_INPUTS.tag(sentence));
+    }
     warnings
 }
 
 /// The sentence about the tasks that have published an unchanged input, with the other files of the first.
 async fn unchanged_inputs(
     job_id: u64,
+    revision: Option<u32>,
     tasks: &BTreeMap<u64, Provenance>,
     grid: &client::Grid,
 ) -> Option<String> {
@@ -172,7 +195,7 @@ async fn unchanged_inputs(
     let first = *indexes.first()?;
 
     let mut sentence = format!("{} published an unchanged input", named_tasks(&indexes));
-    if let Some(path) = first_unchanged_input(job_id, first, grid).await {
+    if let Some(path) = first_unchanged_input(job_id, first, revision, grid).await {
         sentence += &format!(", `{}`", terminal::one_line(&path));
     }
 
@@ -184,12 +207,18 @@ async fn unchanged_inputs(
             terminal::one_line(&named_files(&paths))
         );
     }
-    Some(sentence)
+    Some(warning::UNCHANGED_INPUT.tag(sentence))
 }
 
-async fn first_unchanged_input(job_id: u64, index: u64, grid: &client::Grid) -> Option<String> {
+async fn first_unchanged_input(
+    job_id: u64,
+    index: u64,
+    revision: Option<u32>,
+    grid: &client::Grid,
+) -> Option<String> {
     let request = ListResultsRequest {
         job_id,
+        revision,
         ranges: advice::only(index),
         ..ListResultsRequest::default()
     };

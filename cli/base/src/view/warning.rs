@@ -31,6 +31,10 @@ pub const NO_OUTPUTS: Kind = Kind("no-outputs");
 pub const OUTWARD_LINKS: Kind = Kind("outward-links");
 /// S3 refuses the grid's presigned URLs.
 pub const LINKS_REFUSED: Kind = Kind("links-refused");
+/// A result is an input that its task didn't change.
+pub const UNCHANGED_INPUT: Kind = Kind("unchanged-input");
+/// A job's tasks read different versions of one input.
+pub const MIXED_INPUTS: Kind = Kind("mixed-inputs");
 
 /// A row's value is pasted into the text of `sh -c`.
 pub const PASTED_VALUE: Kind = Kind("pasted-value");
@@ -53,8 +57,35 @@ pub const LOST_COLUMN: Kind = Kind("lost-column");
 /// A job has memory growth, but no retries.
 pub const GROWTH_WITHOUT_RETRIES: Kind = Kind("growth-without-retries");
 
+/// Files that look like secrets aren't shipped.
+pub const SECRETS_LEFT_OUT: Kind = Kind("secrets-left-out");
+/// Files that may hold credentials are shipped.
+pub const CREDENTIALS_SENT: Kind = Kind("credentials-sent");
+/// An input's links are replaced by their targets.
+pub const FOLLOWED_LINKS: Kind = Kind("followed-links");
+/// A project or an input has no files.
+pub const EMPTY_DIRECTORY: Kind = Kind("empty-directory");
+/// Fetched results are uploaded with a job.
+pub const RESULTS_SHIPPED: Kind = Kind("results-shipped");
+
 /// A dependent job was not retried.
 pub const DEPENDENT_NOT_RETRIED: Kind = Kind("dependent-not-retried");
+/// A retry runs the project as it was last shipped.
+pub const OLD_PROJECT: Kind = Kind("old-project");
+/// A retry runs the old copies of files that have been edited.
+pub const EDITED_FILES: Kind = Kind("edited-files");
+/// A retry's new project doesn't replace some of the job's code.
+pub const NOT_REPLACED: Kind = Kind("not-replaced");
+/// Tasks resume checkpoints that other code has saved.
+pub const OLD_CHECKPOINT: Kind = Kind("old-checkpoint");
+/// A job has no checkpoint to discard.
+pub const NO_CHECKPOINT: Kind = Kind("no-checkpoint");
+/// A retry runs tasks again that had succeeded.
+pub const RERUN_SUCCESSES: Kind = Kind("rerun-successes");
+/// A retry overwrites outputs with a destination, and only some are kept.
+pub const LIMITED_COPIES: Kind = Kind("limited-copies");
+/// A retry leaves out the tasks that the limit of failures has cancelled.
+pub const CANCELLED_NOT_RETRIED: Kind = Kind("cancelled-not-retried");
 
 impl Kind {
     /// A warning's text with this kind at its end, or before the colon that announces another line.

@@ -1,6 +1,6 @@
 //! The warning for a retry whose tasks resume checkpoints that other code has saved.
 
-use cli_base::view::provenance::named_tasks;
+use cli_base::view::{provenance::named_tasks, warning};
 use proto::{
     results::code_differs,
     v1::{Job, JobChange, JobSpec, ListTasksRequest, RetryJobRequest, Task, TaskState},
@@ -37,12 +37,12 @@ pub async fn warning(job: &Job, request: &RetryJobRequest, grid: &client::Grid) 
 
     let indexes: Vec<u64> = tasks.iter().map(|task| task.index).collect();
     (!indexes.is_empty()).then(|| {
-        format!(
+        warning::OLD_CHECKPOINT.tag(format!(
             "warning: job {}: {} will resume any checkpoint that earlier code has saved; to start over, cancel and \
              retry with `--discard-checkpoint`",
             job.id,
             named_tasks(&indexes)
-        )
+        ))
     })
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cli_base::{
     connection::context::Context,
-    view::{advice, counted},
+    view::{advice, counted, warning},
 };
 use proto::{
     limits::{FAILED_BYTES, FAILED_FILES},
@@ -51,10 +51,10 @@ pub fn project(job: &Job, context: &Context) {
     let when = replaced.map_or("first submitted".to_owned(), |pair| {
         format!("sent for revision {}", pair[1].number)
     });
-    context.note(&format!(
+    context.note(&warning::OLD_PROJECT.tag(format!(
         "job {} runs its project as {when}; `--ship DIR` replaces it",
         job.id
-    ));
+    )));
 }
 
 /// Says that tasks which had succeeded run again, and under which `revisions` their results stay available.
@@ -62,11 +62,13 @@ pub fn rerun_successes(id: u64, count: u64, revisions: &BTreeSet<u32>, context: 
     let tasks = counted(count, "task");
     let rerun = format!("job {id} reruns {tasks} that had succeeded");
     if revisions.is_empty() {
-        context.note(&rerun);
+        context.note(&warning::RERUN_SUCCESSES.tag(rerun));
         return;
     }
 
-    context.note(&format!("{rerun}; the earlier results stay available:"));
+    context.note(
+        &warning::RERUN_SUCCESSES.tag(format!("{rerun}; the earlier results stay available:")),
+    );
     for revision in revisions {
         context.note(&format!(
             "  millgrid job fetch {id} --revision {revision} --to DIR"
@@ -79,19 +81,19 @@ pub fn limited_copies(job: &Job, context: &Context) {
     let mut outputs = job.spec.iter().flat_map(|spec| &spec.outputs);
     if outputs.any(|output| !output.to_grid) {
         let gib = FAILED_BYTES >> 30;
-        context.note(&format!(
+        context.note(&warning::LIMITED_COPIES.tag(format!(
             "outputs with a destination of your own are overwritten; up to {FAILED_FILES} files and {gib} GiB of each task \
              are kept for a day, if your quota has room"
-        ));
+        )));
     }
 }
 
 /// Says that `--failed` has left out the tasks which the job's limit of failures had cancelled.
 pub fn left_cancelled(before: &Job, context: &Context) {
     if advice::was_stopped_by_max_failures(before) {
-        context.note(
+        context.note(&warning::CANCELLED_NOT_RETRIED.tag(
             "`--failed` leaves out the tasks that `--max-failures` cancelled; to run them too:",
-        );
+        ));
         context.note(&format!("  millgrid retry {} --unfinished", before.id));
     }
 }
@@ -110,17 +112,17 @@ pub fn unreachable_dependents(job: &Job, context: &Context) {
     for (ids, state) in archived {
         if !ids.is_empty() {
             let jobs = named(ids);
-            context.note(&format!(
+            context.note(&warning::DEPENDENT_NOT_RETRIED.tag(format!(
                 "warning: {jobs} depended on job {id} and {state}, but can't be retried from the history; submit again"
-            ));
+            )));
         }
     }
 
     if dependents.truncated {
         let most = proto::limits::DEPENDENTS_LOOKED_AT;
-        context.note(&format!(
+        context.note(&warning::DEPENDENT_NOT_RETRIED.tag(format!(
             "warning: only the first {most} dependents of job {id} were looked at; to retry all your skipped jobs:"
-        ));
+        )));
         context.note("  millgrid retry --state skipped --skipped");
     }
 }
@@ -132,10 +134,10 @@ pub fn dependents_of_others(job: &Job, context: &Context) {
 
     if count > 0 {
         let jobs = counted(count, "dependent job");
-        context.note(&format!(
+        context.note(&warning::DEPENDENT_NOT_RETRIED.tag(format!(
             "warning: job {} has {jobs} of other users, which `--dependents` doesn't retry",
             job.id
-        ));
+        )));
     }
 }
 

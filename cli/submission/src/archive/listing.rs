@@ -8,7 +8,10 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use cli_base::{failure::Failure, view};
+use cli_base::{
+    failure::Failure,
+    view::{self, warning},
+};
 use indicatif::HumanBytes;
 use proto::{limits::ARCHIVE_ENTRIES, v1::ArchiveFormat};
 
@@ -236,18 +239,20 @@ impl Listing {
             .filter(|entry| entry.leads_outside())
             .map(|entry| &entry.path);
         let secrets = names(self.secrets.iter()).map(|names| {
-            format!("left out as secrets: {names}; use `--secret`, or add a line `!NAME` to `.millgridignore`")
+            warning::SECRETS_LEFT_OUT.tag(format!("left out as secrets: {names}; use `--secret`, or add a line `!NAME` to `.millgridignore`"))
         });
         let links = names(outward).map(|names| {
-            format!("links that lead out of it are sent without their targets: {names}; if tasks need one, name its target with `--in TARGET:PATH`")
+            warning::OUTWARD_LINKS.tag(format!("links that lead out of it are sent without their targets: {names}; if tasks need one, name its target with `--in TARGET:PATH`"))
         });
         let followed = names(self.followed.iter()).map(|names| {
-            format!("links that lead out of it are replaced by their targets: {names}")
+            warning::FOLLOWED_LINKS.tag(format!(
+                "links that lead out of it are replaced by their targets: {names}"
+            ))
         });
         let empty = (self.format == ArchiveFormat::Tar && self.entries.is_empty())
-            .then(|| "it has no files to send".to_owned());
+            .then(|| warning::EMPTY_DIRECTORY.tag("it has no files to send"));
         let sensitive = names(self.sensitive.iter()).map(|names| {
-format!("files that may hold credentials are sent: {names}; list them in `.millgridignore`, with `!` if tasks need them")
+            warning::CREDENTIALS_SENT.tag(format!("files that may hold credentials are sent: {names}; list them in `.millgridignore`, with `!` if tasks need them"))
 });
         [secrets, sensitive, links, followed, empty]
             .into_iter()
@@ -261,9 +266,9 @@ format!("files that may hold credentials are sent: {names}; list them in `.millg
     fn fetched_note(&self) -> Option<String> {
         let names = names(self.fetched.iter())?;
         let line = line_to_leave_out(&self.root, self.fetched.first()?)?;
-        Some(format!(
+        Some(warning::RESULTS_SHIPPED.tag(format!(
             "the results of an earlier fetch are shipped with it, so each fetch changes the project: {names}; to leave them out, {line}"
-        ))
+        )))
     }
 
     fn sizes(&self) -> impl Iterator<Item = (u64, &Path)> {

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from .._files import add_inputs
 from .._grammar import placeholders, refuse
-from .._notice import logger
 from .._ship.project import Project
 from .._spec import needs
 from .._sweeps import BUILT_IN
@@ -43,7 +42,7 @@ def change(
         client._grid.require_rules("discard_checkpoint", DISCARD_RULES)
         changed.discard_checkpoint = old.HasField("checkpoint")
         if not changed.discard_checkpoint:
-            logger.warning("millgrid: the job has no checkpoint to discard")
+            Kind.NO_CHECKPOINT.log("the job has no checkpoint to discard")
     if ship is not None:
         _add_project(changed, client, old, ship)
     return changed
@@ -85,4 +84,4 @@ def _add_project(changed: jobs.JobChange, client: Client, old: jobs.JobSpec, shi
     if is_call:
         kept.append("functions from your main script or notebook")
     if kept:
-        logger.warning("millgrid: `ship` doesn't replace %s; for that, submit a new job", ", ".join(kept))
+        Kind.NOT_REPLACED.log(f"`ship` doesn't replace {', '.join(kept)}; for that, submit a new job")

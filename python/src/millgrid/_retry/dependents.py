@@ -11,7 +11,6 @@ import enum
 from .._errors import Conflict, Refused
 from .._grammar import refuse
 from .._grid import Grid
-from .._notice import logger
 from .._text import counted, named_jobs
 from .._warnings import Kind
 from .._wire import GET_JOB, REVISION_RULES, jobs, request_id
@@ -127,14 +126,14 @@ class Retries:
         for state, ids in archived.items():
             if ids:
                 problem = f"{named_jobs(ids)} depended on job {job.id} and {state}"
-                logger.warning("millgrid: %s, but can't be retried from the history; submit again", problem)
+                Kind.DEPENDENT_NOT_RETRIED.log(f"{problem}, but can't be retried from the history; submit again")
 
         if dependents.truncated:
             hint = "`millgrid retry --state skipped --skipped` retries all your skipped jobs"
-            logger.warning("millgrid: job %d has too many dependents to look at them all; %s", job.id, hint)
+            Kind.DEPENDENT_NOT_RETRIED.log(f"job {job.id} has too many dependents to look at them all; {hint}")
         if dependents.of_other_owners and self._scope is not Scope.NONE:
             others = counted(dependents.of_other_owners, "dependent job")
-            logger.warning("millgrid: job %d has %s of other users, which only they can retry", job.id, others)
+            Kind.DEPENDENT_NOT_RETRIED.log(f"job {job.id} has {others} of other users, which only they can retry")
 
     def _warn_of_the_rest(self) -> None:
         if self._skipped:

@@ -8,6 +8,7 @@ from .._fetch.listing import has_outputs
 from .._grid import Grid
 from .._notice import logger
 from .._text import counted
+from .._warnings import Kind
 from .._wire import LIST_TASKS, RETRY_JOB, REVISION_RULES, jobs, request_id
 from . import stale
 
@@ -34,10 +35,10 @@ def send(grid: Grid, before: jobs.Job, request: jobs.RetryJobRequest) -> jobs.Jo
     if (rerun := before.tasks.succeeded - job.tasks.succeeded) > 0:
         fetches = " and ".join(f"`fetch(to, revision={revision})`" for revision in revisions)
         kept = f"; the earlier files stay available with {fetches}" if revisions else ""
-        logger.warning("millgrid: job %d reruns %s that had succeeded%s", job.id, counted(rerun, "task"), kept)
+        Kind.RERUN_SUCCESSES.log(f"job {job.id} reruns {counted(rerun, 'task')} that had succeeded{kept}")
         if revisions and not all(output.to_grid for output in before.spec.outputs):
             copies = "within the limits for failed attempts, they are kept for a day"
-            logger.warning("millgrid: outputs with a destination of your own are overwritten; %s", copies)
+            Kind.LIMITED_COPIES.log(f"outputs with a destination of your own are overwritten; {copies}")
     return job
 
 

@@ -6,6 +6,7 @@ from .._grid import Grid
 from .._provenance import named_files, named_tasks
 from .._ship import sent
 from .._text import one_line
+from .._warnings import Kind
 from .._wire import LIST_TASKS, jobs
 
 #: The version of the rules in which a retry can discard checkpoints.
@@ -14,7 +15,8 @@ DISCARD_RULES = 11
 
 def warnings(grid: Grid, job: jobs.Job, request: jobs.RetryJobRequest) -> list[str]:
     """The warnings for a retry that is about to be sent."""
-    return _edited_files(job, request.change) + _checkpoints(grid, job, request)
+    edited = map(Kind.EDITED_FILES.tag, _edited_files(job, request.change))
+    return [*edited, *map(Kind.OLD_CHECKPOINT.tag, _checkpoints(grid, job, request))]
 
 
 def _edited_files(job: jobs.Job, change: jobs.JobChange) -> list[str]:

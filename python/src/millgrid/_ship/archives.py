@@ -15,6 +15,8 @@ from .._files import Store
 from .._grammar import refuse
 from .._grid import Grid
 from .._notice import logger
+from .._provenance import named_files
+from .._warnings import Kind
 from .._wire import TASK_INPUTS_RULES, UPLOAD_ARCHIVE, jobs
 from . import listing, packs, sent, tar, upload
 from .commit import Commit
@@ -56,7 +58,9 @@ class Archives:
             if secrets:
                 names = ", ".join(f"`{one.relative_to(directory.resolve())}`" for one in secrets[:5])
                 more = f" and {len(secrets) - 5} more" if len(secrets) > 5 else ""
-                self._note(f"left out {names}{more}, which may hold secrets; `!NAME` in `.millgridignore` ships a file")
+                problem = f"left out {names}{more}, which may hold secrets"
+                self._note(Kind.SECRETS_LEFT_OUT.tag(f"{problem}; `!NAME` in `.millgridignore` ships a file"))
+            self._note_content(directory, entries)
             if (size := sum(entry.size for entry in entries)) > LARGE_BYTES:
                 self._note(f"`{directory}` has {_size(size)}; its largest files are {_largest(entries)}; {hint}")
             self._add(spec, ".", jobs.ARCHIVE_FORMAT_TAR, partial(tar.of_entries, entries), entries, f"`{directory}`")
@@ -74,6 +78,8 @@ class Archives:
         """
         with _reading("inputs", source):
             entries = _entries_of_input(source)
+            if source.is_dir():
+                self._note_content(source, entries)
             content = _content(entries)
             self._add(spec, path, content.format, content.pieces, entries, f"`{source}`")
         sent.remember(sent.archive_key(spec.archives[-1]), [source], entries)
@@ -144,6 +150,18 @@ class Archives:
                 self._known.clear()
             measured = self._known[key] = upload.measure(source)
         return measured
+
+    def _note_content(self, directory: Path, entries: list[Entry]) -> None:
+        """Warns if tasks won't find in a directory what its owner sees there."""
+        if not entries:
+            self._note(Kind.EMPTY_DIRECTORY.tag(f"`{directory}` has no files to send"))
+
+        subject = f"links that lead out of `{directory}`"
+        if outward := [one.name for one in entries if stat.S_ISLNK(one.mode) and listing.leads_outside(one)]:
+            problem = f"{subject} are sent without their targets: {named_files(outward)}"
+            self._note(Kind.OUTWARD_LINKS.tag(f"{problem}; if tasks need one, name its target in `inputs`"))
+        if followed := [one.name for one in entries if not stat.S_ISLNK(one.mode) and one.path.is_symlink()]:
+            self._note(Kind.FOLLOWED_LINKS.tag(f"{subject} are replaced by their targets: {named_files(followed)}"))
 
     def _note(self, text: str) -> None:
         if text not in self._noted:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from .._fetch import paths as fetch_paths
 from .._grammar import refuse
+from .._warnings import Kind
 from . import tracked
 from .pattern import Pattern, expand_braces
 
@@ -91,7 +92,8 @@ class Rules:
             return False
         if not is_link and path.as_posix().endswith(_CREDENTIALS):
             hint = "list it in `.millgridignore`, with `!` if tasks need it"
-            self.notes.append(f"`{path.relative_to(self.project)}` is sent, and may hold credentials; {hint}")
+            problem = f"`{path.relative_to(self.project)}` is sent, and may hold credentials"
+            self.notes.append(Kind.CREDENTIALS_SENT.tag(f"{problem}; {hint}"))
         return True
 
     def _note_if_fetched(self, directory: Path) -> None:
@@ -104,7 +106,7 @@ class Rules:
         name = directory.relative_to(self.project).as_posix()
         line = "/" + re.sub(r"[\\*?\[{ ]", r"\\\g<0>", name) + "/"
         problem = f"`{name}` holds the results of a fetch and is shipped too, which defeats `reuse`"
-        self.notes.append(f"{problem}; add the line `{line}` to `.millgridignore`")
+        self.notes.append(Kind.RESULTS_SHIPPED.tag(f"{problem}; add the line `{line}` to `.millgridignore`"))
 
     def _git_ignores(self, path: Path, is_directory: bool) -> bool:
         return self.excluded or bool(_verdict(self.git, path, is_directory))

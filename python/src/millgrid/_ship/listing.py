@@ -63,11 +63,15 @@ def _walk(
             yield from _walk(path, f"{entry.name}/", rules, secrets, parents)
 
 
+def leads_outside(link: Entry) -> bool:
+    """Whether a link's target is written as a path outside the listed directory."""
+    written = os.path.normpath(os.path.join(os.path.dirname(link.name), os.readlink(link.path)))
+    return os.path.isabs(written) or written.split("/")[0] == ".."
+
+
 def _is_followed(link: Entry, link_parents: tuple[Path, ...]) -> bool:
     """False if the link also works in the task's copy, or leads nowhere, to a device, or into a cycle."""
-    written = os.path.normpath(os.path.join(os.path.dirname(link.name), os.readlink(link.path)))
-    leads_outside = os.path.isabs(written) or written.split("/")[0] == ".."
-    if not link_parents and not leads_outside:
+    if not link_parents and not leads_outside(link):
         return False
     if not os.path.isfile(link.path) and not os.path.isdir(link.path):
         return False
