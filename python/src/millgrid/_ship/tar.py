@@ -12,6 +12,8 @@ from collections.abc import Iterable, Iterator
 from .listing import Entry
 
 _PIECE_BYTES = 1 << 20
+#: The room for a name or a link's target in a header.
+_NAME_BYTES = 100
 _END = bytes(2 * tarfile.BLOCKSIZE)
 
 
@@ -65,6 +67,31 @@ def content(entry: Entry) -> Iterator[bytes]:
 
 
 def _header(name: str, kind: bytes, mode: int, size: int = 0, target: str = "") -> bytes:
-    header = tarfile.TarInfo(name)
-    header.type, header.mode, header.size, header.linkname = kind, mode & 0o777, size, target
-    return header.tobuf(tarfile.GNU_FORMAT, "utf-8", "surrogateescape")
+    """The blocks before an entry's content, as the command line writes them, so that both clients get one hash.
+
+    `tarfile` formats checksums, directories and long names differently.
+    """
+    path, link = os.fsencode(name), os.fsencode(target)
+    long_fields = _long_field(tarfile.GNUTYPE_LONGNAME, path) + _long_field(tarfile.GNUTYPE_LONGLINK, link)
+    if len(path) > _NAME_BYTES:
+        path = path[:_NAME_BYTES].decode(errors="ignore").encode()
+    return long_fields + _block(path, kind, mode & 0o777, size, link[:_NAME_BYTES])
+
+
+def _long_field(kind: bytes, text: bytes) -> bytes:
+    """The entry that holds a name or a target which is too long for a header; empty if it fits."""
+    if len(text) <= _NAME_BYTES:
+        return b""
+    text += b"\0"
+    return _block(b"././@LongLink", kind, 0o644, len(text), b"") + text + bytes(-len(text) % tarfile.BLOCKSIZE)
+
+
+def _block(name: bytes, kind: bytes, mode: int, size: int, target: bytes) -> bytes:
+    """A GNU header whose owners and time are 0."""
+    size_field = b"%011o\0" % size if size < 8**11 else b"\x80" + size.to_bytes(11, "big")
+    start = name.ljust(_NAME_BYTES, b"\0") + b"%07o\0%07o\0%07o\0" % (mode, 0, 0) + size_field + b"%011o\0" % 0
+    end = kind + target.ljust(_NAME_BYTES, b"\0") + tarfile.GNU_MAGIC
+
+    # The checksum's own field counts as blanks.
+    checksum = b"%07o\0" % sum(start + b" " * 8 + end)
+    return (start + checksum + end).ljust(tarfile.BLOCKSIZE, b"\0")
