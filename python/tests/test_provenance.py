@@ -9,6 +9,8 @@ from pathlib import Path
 import millgrid
 import numpy
 import pytest
+from millgrid import _unused_names
+from millgrid._fetch import provenance
 from millgrid._ship import listing, output_directory, sent
 from millgrid._spec import add_outputs, add_rows, sweep_rows
 from millgrid._wire import jobs
@@ -49,6 +51,35 @@ def test_results_name_their_inputs_and_checkpoint(
     assert (resumed.resumed_attempt, resumed.resumed_other_revision) == (1, 0)
     assert discarded.resumed_attempt is None
     assert [(one.path, one.size, one.job_id) for one in resumed.inputs] == [("data", 5, source.id)]
+
+    caplog.clear()
+    job.fetch(tmp_path / "out")
+    assert caplog.text.count("[unchanged-input]") == 1
+
+    record = json.loads((tmp_path / "out/.millgrid-fetch.json").read_text())
+    ((key, shared),) = record["inputs"].items()
+    assert [one["job_id"] for one in shared["versions"]] == [source.id]
+    for task, resumed_attempt in zip(record["jobs"][0]["tasks"], (1, None), strict=True):
+        assert (task["provenance"]["inputs"], task["provenance"]["resumed_attempt"]) == (key, resumed_attempt)
+        assert task["resumed"] == (resumed_attempt is not None)
+        assert [file["path"][2:] for file in task["files"] if file.get("unchanged_input")] == ["base.pt"]
+
+
+def test_a_list_of_inputs_has_the_key_that_the_command_line_gives_it() -> None:
+    version = millgrid.InputVersion("model", "s3://lab/model", "a", None, 3, None)
+    assert provenance.InputList([version], 0).key() == "465bedfe1740fd24"
+
+
+def test_a_swept_name_is_unused_unless_the_code_reads_its_row(tmp_path: Path) -> None:
+    spec = jobs.JobSpec(command=["python", "fit.py", "{lr}"])
+    spec.array.rows.placeholders.extend(["lr", "row.lr", "seed", "row.seed"])
+
+    assert _unused_names.warning(spec, ["lr"], {"lr"}, tmp_path, []) is None
+    assert "never uses `{seed}`;" in str(_unused_names.warning(spec, ["lr", "seed"], {"row.lr"}, tmp_path, []))
+    assert "never uses `{lr}`;" in str(_unused_names.warning(spec, [], set(), tmp_path, []))
+
+    (tmp_path / "settings.py").write_text("row = os.environ['MILLGRID_ENTRY']")
+    assert _unused_names.warning(spec, ["lr", "seed"], {"lr"}, tmp_path, []) is None
 
 
 def test_only_an_edit_makes_a_sent_file_stale(tmp_path: Path, state: None) -> None:

@@ -6,6 +6,7 @@ mod directory;
 mod download;
 mod fetched;
 mod kept;
+mod provenance;
 mod record;
 mod selection;
 mod staging;
@@ -21,7 +22,7 @@ use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    tracking::results,
+    tracking::{self, results},
     view::{counted, out_of_date::OutOfDate, output, times, warning},
 };
 use proto::v1::{GetMemberRequest, Job};
@@ -121,6 +122,11 @@ pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u
         context,
     };
     let objects = fetch.run().await?;
+
+    // With `--fetch`, the wait has given these warnings.
+    if matches!(listing, Listing::Results | Listing::Revision(_)) {
+        tracking::provenance::tell_of_revision(&job, args.revision, grid, context).await;
+    }
 
     if context.output.asked().is_some() {
         context.output.rows(&objects)?;

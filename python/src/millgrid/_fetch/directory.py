@@ -22,6 +22,7 @@ from . import paths, placing, strays
 from .fetched import Arrival, Fetched, entry_of
 from .listing import Selection
 from .placing import Mover, Places
+from .provenance import FetchedProvenance
 from .record import FetchedFile, FetchedJob, Record, files_of
 from .staging import Staging
 
@@ -40,6 +41,7 @@ class KnownFile:
     file: FetchedFile
     #: The index and the attempt that it came from, if it is of the job that is fetched now.
     attempt: tuple[int, int] | None
+    provenance: FetchedProvenance | None
 
 
 class Directory:
@@ -66,7 +68,7 @@ class Directory:
                 self._damage = str(error)
 
         self._known = {
-            file.path: KnownFile(file, (task.index, task.attempt) if other.is_same_job(job) else None)
+            file.path: KnownFile(file, (task.index, task.attempt) if other.is_same_job(job) else None, task.provenance)
             for other in (self._earlier.jobs if self._earlier else [])
             for task in other.tasks
             for file in task.files

@@ -6,23 +6,25 @@ import contextlib
 import shutil
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
 from queue import Empty, SimpleQueue
 
 from .._warnings import Kind
 from .._wire import CALLS_VARIABLE, results
 from . import record
-from .directory import COMMIT_SECONDS, Directory
+from .directory import COMMIT_SECONDS, Directory, KnownFile
 from .entries import Entries
 from .fetched import Arrival, Fetched
 from .listing import JobFiles
+from .provenance import FetchedProvenance
 from .record import FetchedAttempt, FetchedFile
 from .staging import Staged
 from .transfer import Obstacle, Transfers
 
 PARALLEL_DOWNLOADS = 8
 
-#: What has become of a listed file. A `FetchedFile` is one that the directory has already.
-_Outcome = FetchedFile | Staged | Obstacle
+#: What has become of a listed file. A `KnownFile` is one that the directory has already.
+_Outcome = KnownFile | Staged | Obstacle
 
 
 class Downloader:
@@ -73,6 +75,7 @@ class Downloader:
     def _download(self, files: Sequence[results.ResultFile], pool: ThreadPoolExecutor) -> set[Obstacle]:
         """Downloads the files of a page that aren't settled yet. Returns the reasons to list it again."""
         tasks = self._entries.tasks_of(files)
+        provenance = self._entries.provenance_of(tasks)
         wanted = self._wanted(files)
         places = {pool.submit(self._update, file, place): place for place, file in wanted.items()}
 
@@ -89,7 +92,8 @@ class Downloader:
                 obstacles.add(outcome)
                 continue
             else:
-                self._add(file, self._entries.attempt_of(file, tasks, self._status_of(file)), outcome)
+                attempt = self._entries.attempt_of(file, tasks, self._status_of(file))
+                self._add(file, attempt, provenance.get((file.index, file.attempt)), outcome)
             self._fetched.settled.add(place)
         return obstacles
 
@@ -132,7 +136,7 @@ class Downloader:
                 with contextlib.suppress(OSError):
                     self._copy_if_unchanged(known.file, file)
             elif known.file.is_unchanged_at(self._directory.path / place):
-                return known.file
+                return known
 
         return self._transfers.fetch(file, place, has_copies=self._lists_copies)
 
@@ -150,13 +154,25 @@ class Downloader:
         else:
             scratch.unlink()
 
-    def _add(self, file: results.ResultFile, attempt: FetchedAttempt, outcome: FetchedFile | Staged) -> None:
-        if isinstance(outcome, FetchedFile):
-            self._fetched.add(attempt.with_files([outcome]))
+    def _add(
+        self,
+        file: results.ResultFile,
+        attempt: FetchedAttempt,
+        provenance: FetchedProvenance | None,
+        outcome: KnownFile | Staged,
+    ) -> None:
+        # The provenance that an earlier fetch has recorded outlasts the grid's.
+        attempt.provenance = provenance or (outcome.provenance if isinstance(outcome, KnownFile) else None)
+        if attempt.provenance:
+            attempt.resumed = attempt.provenance.resumed_attempt is not None
+        attempt.files = [replace(outcome.file, unchanged_input=file.unchanged_input)]
+
+        if isinstance(outcome, KnownFile):
+            self._fetched.add(attempt)
             return
 
         place = outcome.file.path
-        self._fetched.arrivals.append(Arrival(place, outcome.path, attempt.with_files([outcome.file])))
+        self._fetched.arrivals.append(Arrival(place, outcome.path, attempt))
         if outcome.file.overwritten:
             effect = f"`{self._directory.path / place}` has the newer content"
             Kind.OBJECT_OVERWRITTEN.log(f"{file.url} was overwritten after it was published: {effect}")

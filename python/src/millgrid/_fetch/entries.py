@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable, Iterator, Mapping
 
-from .. import _watch
+from .. import _provenance, _watch
+from .._errors import MillgridError
 from .._grid import Grid
 from .._views import OutOfDate
 from .._wire import jobs, results
@@ -12,6 +14,7 @@ from . import parameters, record
 from .directory import Directory
 from .fetched import TaskResult
 from .listing import JobFiles
+from .provenance import FetchedProvenance, InputList
 from .record import FetchedAttempt, FetchedJob
 
 #: The most tasks that one request names one by one.
@@ -26,6 +29,7 @@ class Entries:
         self._job = files.job
         self._directory = directory
         self._out_of_date = out_of_date
+        self._inputs: dict[str, InputList] = {}
 
     def place(self, index: int, path: str) -> str:
         """The path below the directory for a task's file."""
@@ -37,6 +41,21 @@ class Entries:
         """The tasks of some files by index, with their rows and attempts."""
         tasks = _tasks(self._files.client._grid, self._job.id, {file.index for file in files}, with_details=True)
         return {task.index: task for task in tasks}
+
+    def provenance_of(self, indexes: Iterable[int]) -> dict[tuple[int, int], FetchedProvenance]:
+        """What the listed attempts of these tasks read, by index and attempt. If the grid can't tell, the record
+        doesn't either: that is no reason to withhold the results."""
+        grid, selection, spec = self._files.client._grid, self._files.selection, self._job.spec
+        if selection.failed or not (spec.inputs or spec.HasField("checkpoint")):
+            return {}
+
+        entries = {}
+        for ranges in _named_ranges(indexes):
+            with contextlib.suppress(MillgridError):
+                for index, listed in _provenance.of_tasks(grid, self._job.id, ranges, selection.revision).items():
+                    if entry := FetchedProvenance.of(listed, self._inputs):
+                        entries[index, listed.attempt] = entry
+        return entries
 
     def attempt_of(self, file: results.ResultFile, tasks: Mapping[int, jobs.Task], status: str) -> FetchedAttempt:
         """The attempt that a file came from, without any files yet."""
@@ -53,8 +72,27 @@ class Entries:
             status=status,
             out_of_date=is_out_of_date and status == record.CURRENT,
             reused_from=(task.reused_job_id or None) if task.attempt == file.attempt else None,
-            resumed=file.attempt > 1 and self._job.spec.HasField("checkpoint"),
+            resumed=_may_have_resumed(self._job.spec, file),
         )
+
+
+def _may_have_resumed(spec: jobs.JobSpec, file: results.ResultFile) -> bool:
+    """Whether a file's attempt came after one whose checkpoint, if it saved any, wasn't discarded."""
+    if file.attempt <= 1 or not spec.HasField("checkpoint"):
+        return False
+    discarded: int | None = spec.discarded_checkpoints.get(_ordinal(spec, file.index))
+    return discarded != file.attempt - 1
+
+
+def _ordinal(spec: jobs.JobSpec, index: int) -> int:
+    """A task's position among those of its job."""
+    before = 0
+    for one in spec.array.ranges:
+        indexes = range(one.first, one.last + 1, one.step or 1)
+        if index in indexes:
+            return before + indexes.index(index)
+        before += len(indexes)
+    return index
 
 
 def present_results(grid: Grid, earlier: FetchedJob, out_of_date: OutOfDate | None) -> dict[int, TaskResult | None]:
@@ -71,8 +109,13 @@ def present_results(grid: Grid, earlier: FetchedJob, out_of_date: OutOfDate | No
 
 def _tasks(grid: Grid, job_id: int, indexes: set[int], *, with_details: bool) -> Iterator[jobs.Task]:
     """The tasks with these indexes. The details are their rows and attempts."""
-    ascending = sorted(indexes)
-    for start in range(0, len(ascending), NAMED_TASKS):
-        ranges = _watch.ranges_of(ascending[start : start + NAMED_TASKS])
+    for ranges in _named_ranges(indexes):
         request = jobs.ListTasksRequest(job_id=job_id, ranges=ranges, rows=with_details, attempts=with_details)
         yield from _watch.pages(grid, request)
+
+
+def _named_ranges(indexes: Iterable[int]) -> Iterator[list[jobs.IndexRange]]:
+    """The selections of as many requests as these tasks need."""
+    ascending = sorted(indexes)
+    for start in range(0, len(ascending), NAMED_TASKS):
+        yield _watch.ranges_of(ascending[start : start + NAMED_TASKS])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from .. import _out_of_date
+from .. import _out_of_date, _provenance
 from .._errors import Conflict, MillgridError, NotFound
 from .._grammar import refuse
 from .._grid import Grid
@@ -67,8 +67,11 @@ def _download(files: JobFiles, directory: Directory, fetched: Fetched) -> int:
         fetched.arrivals.append(table.write(grid, job, directory, fetched))
 
     left_out = notes.tell(files, fetched)
-    if out_of_date is not None and not selection.failed and not selection.checkpoint:
+    lists_results = not selection.failed and not selection.checkpoint
+    if lists_results and out_of_date is not None:
         Kind.OUT_OF_DATE.log(f"job {job.id}: {out_of_date}")
+    if lists_results and selection.call_index is None:
+        _provenance.warn(grid, job, selection.revision)
     return left_out
 
 

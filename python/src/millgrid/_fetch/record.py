@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, is_dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from .. import _rows
+from .._provenance import InputVersion
 from .._wire import checkpoints, jobs
 from . import paths
+from .provenance import FetchedProvenance, InputList, lists_of
 
 if TYPE_CHECKING:
     from blake3 import blake3
@@ -28,7 +30,7 @@ PIECE_BYTES = 1 << 20
 #: The standing of an attempt's files, in the order in which a record lists equal attempts.
 STATUSES = CURRENT, SUPERSEDED, FAILED, CHECKPOINT = "current", "superseded", "failed", "checkpoint"
 #: The fields that are written only if they have a value.
-_RARE_FIELDS = ("pending", "save", "etag", "link")
+_RARE_FIELDS = ("provenance", "save", "etag", "link", "unchanged_input")
 
 
 def new_hash(start: bytes = b"") -> blake3:
@@ -52,6 +54,8 @@ class FetchedFile:
     etag: str | None = None
     #: The target of a checkpoint's link. The size and the hash are those of this text.
     link: str | None = None
+    #: Whether the file is an input that the task didn't change.
+    unchanged_input: bool = False
 
     @classmethod
     def of_link(cls, path: str, target: str) -> FetchedFile:
@@ -68,6 +72,7 @@ class FetchedFile:
             overwritten=_flag(found["overwritten"]),
             etag=_optional(_text, found.get("etag")),
             link=_optional(_text, found.get("link")),
+            unchanged_input=_flag(found.get("unchanged_input", False)),
         )
 
     def is_unchanged_at(self, path: Path) -> bool:
@@ -123,12 +128,14 @@ class FetchedAttempt:
     reused_from: int | None
     #: Whether the attempt may have continued from the checkpoint of an earlier one.
     resumed: bool
+    #: The inputs and the checkpoint that it read, if the grid has recorded any.
+    provenance: FetchedProvenance | None = None
     save: Save | None = None
     files: list[FetchedFile] = field(default_factory=list)
 
     @classmethod
-    def parse(cls, found: Any) -> FetchedAttempt:
-        """Reads an entry of a record."""
+    def parse(cls, found: Any, inputs: Mapping[str, InputList]) -> FetchedAttempt:
+        """Reads an entry of a record that has these lists of inputs."""
         if found["status"] not in STATUSES:
             raise ValueError("an attempt has an unknown status")
         return cls(
@@ -140,6 +147,7 @@ class FetchedAttempt:
             out_of_date=_flag(found["out_of_date"]),
             reused_from=_optional(_number, found.get("reused_from")),
             resumed=_flag(found["resumed"]),
+            provenance=_optional(lambda entry: _provenance(entry, inputs), found.get("provenance")),
             save=_optional(Save.parse, found.get("save")),
             files=[FetchedFile.parse(file) for file in found["files"]],
         )
@@ -221,8 +229,8 @@ class FetchedJob:
         )
 
     @classmethod
-    def parse(cls, found: Any) -> FetchedJob:
-        """Reads an entry of a record."""
+    def parse(cls, found: Any, inputs: Mapping[str, InputList]) -> FetchedJob:
+        """Reads an entry of a record that has these lists of inputs."""
         return cls(
             job_id=_number(found["job_id"]),
             grid=_optional(_text, found.get("grid")),
@@ -231,7 +239,7 @@ class FetchedJob:
             command=[_text(word) for word in found["command"]],
             revisions=[Code.parse(revision) for revision in found["revisions"]],
             table=_optional(FetchedFile.parse, found.get("table")),
-            tasks=[FetchedAttempt.parse(task) for task in found["tasks"]],
+            tasks=[FetchedAttempt.parse(task, inputs) for task in found["tasks"]],
         )
 
     def is_same_job(self, other: FetchedJob) -> bool:
@@ -288,7 +296,6 @@ class FetchedJob:
 class Record:
     """All files that fetches have written into one directory, and that are still there."""
 
-    schema: str = SCHEMA
     jobs: list[FetchedJob] = field(default_factory=list)
     #: The files that a fetch is adding or removing. Each is what its entry says only if it has the recorded hash.
     pending: list[FetchedJob] = field(default_factory=list)
@@ -314,15 +321,20 @@ class Record:
             found = _rows.parse(path.read_text(encoding="utf-8"))
             if found["schema"] != SCHEMA:
                 raise ValueError("it is of another release")
-            pending = [FetchedJob.parse(job) for job in found.get("pending", [])]
-            return cls(jobs=[FetchedJob.parse(job) for job in found["jobs"]], pending=pending)
-        except (KeyError, TypeError, RecursionError):
+            inputs = {key: _input_list(entry) for key, entry in found.get("inputs", {}).items()}
+            pending = [FetchedJob.parse(job, inputs) for job in found.get("pending", [])]
+            return cls(jobs=[FetchedJob.parse(job, inputs) for job in found["jobs"]], pending=pending)
+        except (AttributeError, KeyError, TypeError, RecursionError):
             raise ValueError("a field is missing or has the wrong type") from None
 
     def write(self, directory: Path, temporary: Path) -> None:
         """Replaces a directory's record, by way of a `temporary` file."""
+        tasks = (task for job in (*self.jobs, *self.pending) for task in job.tasks)
+        rare = {"pending": self.pending, "inputs": lists_of(task.provenance for task in tasks if task.provenance)}
+        stored = {"schema": SCHEMA, "jobs": self.jobs} | {name: value for name, value in rare.items() if value}
+
         # Half of a surrogate pair, which a row may have, becomes its JSON escape again.
-        temporary.write_bytes(_pretty(self, "").encode("utf-8", "backslashreplace") + b"\n")
+        temporary.write_bytes(_pretty(stored, "").encode("utf-8", "backslashreplace") + b"\n")
         temporary.replace(directory / paths.RECORD)
 
     def suspend(self, will_change: Callable[[FetchedFile], bool]) -> None:
@@ -387,15 +399,47 @@ def _pretty(value: Any, indent: str) -> str:
     """JSON as the command line formats it: a line for each field and item, but a row on one line."""
     inner = indent + "  "
     if is_dataclass(value):
+        value = {name: member for name, member in vars(value).items() if _is_written(value, name, member)}
+    if isinstance(value, dict):
         members = (
-            f'{inner}"{name}": {_rows.compact(member) if name == "parameters" else _pretty(member, inner)}'
-            for name, member in vars(value).items()
-            if name not in _RARE_FIELDS or member not in (None, [])
+            f"{inner}{_rows.compact(name)}: {_rows.compact(member) if name == 'parameters' else _pretty(member, inner)}"
+            for name, member in value.items()
         )
         return "{\n" + ",\n".join(members) + f"\n{indent}}}"
     if isinstance(value, list) and value:
         return "[\n" + ",\n".join(inner + _pretty(item, inner) for item in value) + f"\n{indent}]"
     return _rows.compact(value)
+
+
+def _is_written(entry: object, name: str, value: object) -> bool:
+    if isinstance(entry, FetchedProvenance):
+        return name != "input_list"
+    return name not in _RARE_FIELDS or value not in (None, False)
+
+
+def _provenance(found: Any, inputs: Mapping[str, InputList]) -> FetchedProvenance:
+    key = _optional(_text, found.get("inputs"))
+    return FetchedProvenance(
+        inputs=key if key in inputs else None,
+        resumed_attempt=_optional(_number, found.get("resumed_attempt")),
+        resumed_other_revision=_optional(_number, found.get("resumed_other_revision")),
+        input_list=inputs.get(key),
+    )
+
+
+def _input_list(found: Any) -> InputList:
+    return InputList([_input_version(one) for one in found["versions"]], _number(found["omitted_count"]))
+
+
+def _input_version(found: Any) -> InputVersion:
+    return InputVersion(
+        path=_text(found["path"]),
+        url=_text(found["url"]),
+        etag=_text(found["etag"]),
+        version_id=_optional(_text, found.get("version_id")),
+        size=_number(found["size"]),
+        job_id=_optional(_number, found.get("job_id")),
+    )
 
 
 def _optional(parse: Callable[[Any], Any], value: object) -> Any:

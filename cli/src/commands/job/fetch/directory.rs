@@ -26,6 +26,7 @@ use cli_base::{
 pub(super) use self::commit::INTERVAL as COMMIT_INTERVAL;
 use super::{
     fetched::Fetched,
+    provenance::FetchedProvenance,
     record::{self, FetchedFile, FetchedJob, Record},
     selection::Selection,
     staging::Staging,
@@ -57,6 +58,7 @@ pub(super) struct KnownFile {
     pub file: FetchedFile,
     /// The index and the attempt that it came from, if it is of the job that is fetched now.
     pub attempt: Option<(u64, u32)>,
+    pub provenance: Option<FetchedProvenance>,
 }
 
 /// Keeps other fetches from changing the record. Some file systems can't lock a directory, and the user's own script may
@@ -89,7 +91,12 @@ impl<'a> Directory<'a> {
                     .is_same_job(&job)
                     .then_some((task.index, task.attempt));
                 for file in task.files.iter().cloned() {
-                    known.insert(file.path.clone(), KnownFile { file, attempt });
+                    let entry = KnownFile {
+                        file,
+                        attempt,
+                        provenance: task.provenance.clone(),
+                    };
+                    known.insert(entry.file.path.clone(), entry);
                 }
             }
         }

@@ -11,17 +11,21 @@ use cli_base::{
     connection::context::Context,
     failure::Failure,
     terminal::progress,
-    tracking::results,
+    tracking::{provenance, results},
     view::{out_of_date::OutOfDate, rows, some, warning},
 };
 use client::row;
 use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
-use proto::v1::{Job, ListTasksRequest, ResultFile, Task, TaskState};
+use proto::{
+    ranges,
+    v1::{Job, ListTasksRequest, ResultFile, Task, TaskState},
+};
 
 use super::{
-    directory::{COMMIT_INTERVAL, Directory},
+    directory::{COMMIT_INTERVAL, Directory, KnownFile},
     fetched::{Arrival, Content, Fetched, TaskResult},
+    provenance::{FetchedProvenance, SharedInputs},
     record::{FetchedAttempt, FetchedFile, FetchedJob, Status},
     selection::{Listing, Selection, one_task},
     staging::blocking,
@@ -61,12 +65,14 @@ struct Page<'p> {
     has_copies: bool,
     /// The files' tasks, by index.
     tasks: &'p BTreeMap<u64, Task>,
+    /// What their attempts read, by index and attempt.
+    provenance: &'p BTreeMap<(u64, u32), FetchedProvenance>,
 }
 
 /// The outcome for one listed file.
 enum Outcome {
     /// The directory has it already.
-    Unchanged(FetchedFile),
+    Unchanged(KnownFile),
     Transferred(Transfer),
 }
 
@@ -124,10 +130,12 @@ impl Downloader<'_> {
             }
 
             let tasks = self.tasks_of(&answer.files).await?;
+            let provenance = self.provenance_of(&tasks, &mut fetched.inputs).await;
             let page = Page {
                 files: &answer.files,
                 has_copies: request.copies,
                 tasks: &tasks,
+                provenance: &provenance,
             };
             let settled_before = fetched.settled.len();
             let obstacles = self.download(&page, fetched, &bar).await?;
@@ -171,6 +179,35 @@ impl Downloader<'_> {
             ..ListTasksRequest::default()
         };
         self.tasks(indexes, details).await
+    }
+
+    /// What the listed attempts of these tasks read, by index and attempt. If the grid can't tell, the record doesn't
+    /// either: that is no reason to withhold the results.
+    async fn provenance_of(
+        &self,
+        tasks: &BTreeMap<u64, Task>,
+        shared: &mut SharedInputs,
+    ) -> BTreeMap<(u64, u32), FetchedProvenance> {
+        let mut entries = BTreeMap::new();
+        let revision = match self.selection.listing {
+            Listing::Results => None,
+            Listing::Revision(number) => Some(number),
+            Listing::Failed | Listing::Checkpoints => return entries,
+        };
+        let spec = self.job.spec.as_deref();
+        if spec.is_some_and(|spec| spec.inputs.is_empty() && spec.checkpoint.is_none()) {
+            return entries;
+        }
+
+        let selected = Vec::from_iter(tasks.keys().copied().map(one_task));
+        for named in selected.chunks(NAMED_TASKS) {
+            let listing = provenance::of_tasks(self.grid, self.job.id, named, revision).await;
+            for (index, listed) in listing.unwrap_or_default() {
+                let key = (index, listed.attempt);
+                entries.extend(shared.entry(listed).map(|entry| (key, entry)));
+            }
+        }
+        entries
     }
 
     /// The tasks with these indexes, with the parts that `details` asks for.
@@ -231,7 +268,9 @@ impl Downloader<'_> {
                 };
 
             match outcome? {
-                Outcome::Unchanged(known) => fetched.add_unchanged(self.entry(page, file, known)),
+                Outcome::Unchanged(known) => {
+                    fetched.add_unchanged(self.entry(page, file, known.file, known.provenance));
+                }
                 Outcome::Transferred(Transfer::Done(staged)) => {
                     bar.inc(staged.file.size);
                     if staged.file.overwritten {
@@ -240,7 +279,7 @@ impl Downloader<'_> {
                     fetched.arrivals.push(Arrival {
                         place: place.clone(),
                         staged: staged.path,
-                        content: Content::Attempt(self.entry(page, file, staged.file)),
+                        content: Content::Attempt(self.entry(page, file, staged.file, None)),
                     });
                 }
                 Outcome::Transferred(Transfer::Overwritten) if !page.has_copies => {
@@ -273,7 +312,7 @@ impl Downloader<'_> {
 
             if known.attempt == Some((file.index, file.attempt)) {
                 if blocking(move || recorded.is_unchanged_at(&path)).await {
-                    return Ok(Outcome::Unchanged(known.file.clone()));
+                    return Ok(Outcome::Unchanged(known.clone()));
                 }
             } else {
                 // Another attempt wrote the same bytes, but perhaps another execute bit, which only a request tells.
@@ -327,8 +366,14 @@ impl Downloader<'_> {
         }
     }
 
-    /// The record's entry for a listed file.
-    fn entry(&self, page: &Page<'_>, file: &ResultFile, local: FetchedFile) -> FetchedAttempt {
+    /// The record's entry for a listed file. The provenance that an earlier fetch has `recorded` for it outlasts the grid's.
+    fn entry(
+        &self,
+        page: &Page<'_>,
+        file: &ResultFile,
+        local: FetchedFile,
+        recorded: Option<FetchedProvenance>,
+    ) -> FetchedAttempt {
         let status = if self.selection.listing == Listing::Failed {
             Status::Failed
         } else if file.superseded {
@@ -337,10 +382,18 @@ impl Downloader<'_> {
             Status::Current
         };
 
-        FetchedAttempt {
-            files: vec![local],
-            ..self.attempt_of(file, page.tasks.get(&file.index), status)
+        let mut attempt = self.attempt_of(file, page.tasks.get(&file.index), status);
+        let listed = page.provenance.get(&(file.index, file.attempt));
+        if let Some(entry) = listed.cloned().or(recorded) {
+            attempt.resumed = entry.resumed_attempt.is_some();
+            attempt.provenance = Some(entry);
         }
+
+        attempt.files.push(FetchedFile {
+            unchanged_input: file.unchanged_input,
+            ..local
+        });
+        attempt
     }
 
     /// The attempt that a file came from, without any files yet.
@@ -363,7 +416,6 @@ impl Downloader<'_> {
                 &task.row,
             )
         });
-        let spec = self.job.spec.as_ref();
 
         FetchedAttempt {
             index: file.index,
@@ -373,10 +425,26 @@ impl Downloader<'_> {
             status,
             out_of_date: status == Status::Current && self.is_out_of_date(file.index),
             reused_from: if_latest.and_then(|task| some(task.reused_job_id)),
-            resumed: file.attempt > 1 && spec.is_some_and(|spec| spec.checkpoint.is_some()),
+            resumed: self.may_have_resumed(file),
+            provenance: None,
             save: None,
             files: Vec::new(),
         }
+    }
+
+    /// Whether a file's attempt came after one whose checkpoint, if it saved any, wasn't discarded.
+    fn may_have_resumed(&self, file: &ResultFile) -> bool {
+        let spec = self.job.spec.as_deref();
+        let Some(spec) = spec.filter(|spec| spec.checkpoint.is_some()) else {
+            return false;
+        };
+
+        let ordinal = match &spec.array {
+            Some(array) => ranges::ordinal_of(&array.ranges, file.index),
+            None => u32::try_from(file.index).ok(),
+        };
+        let discarded = ordinal.and_then(|ordinal| spec.discarded_checkpoints.get(&ordinal));
+        file.attempt > 1 && discarded != Some(&(file.attempt - 1))
     }
 
     fn is_out_of_date(&self, index: u64) -> bool {

@@ -3,6 +3,8 @@
 //! The record has no time of its own, so fetching the same results again leaves it as it is.
 
 use std::{
+    borrow::Cow,
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, BufReader, Read},
     mem,
@@ -20,6 +22,8 @@ use proto::v1;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::provenance::{self, FetchedProvenance, InputList, SharedInputs};
+
 /// The record's name in a fetched directory.
 pub(super) const NAME: &str = submission::FETCH_RECORD;
 const SCHEMA: &str = "millgrid/fetch/v1";
@@ -27,13 +31,23 @@ const SCHEMA: &str = "millgrid/fetch/v1";
 const MAX_RECORD_BYTES: u64 = 1 << 30;
 
 /// All files that fetches have written into one directory, and that are still there.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Record {
-    schema: String,
     pub jobs: Vec<FetchedJob>,
     /// The files that a fetch is adding or removing. Each is what its entry says only if it has the recorded hash.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending: Vec<FetchedJob>,
+}
+
+/// A record as its file has it.
+#[derive(Serialize, Deserialize)]
+struct Stored<'a> {
+    schema: String,
+    jobs: Cow<'a, [FetchedJob]>,
+    #[serde(default, skip_serializing_if = "<[FetchedJob]>::is_empty")]
+    pending: Cow<'a, [FetchedJob]>,
+    /// The lists of inputs that attempts name by their keys.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    inputs: BTreeMap<String, InputList>,
 }
 
 /// A job with files in the directory.
@@ -77,6 +91,9 @@ pub(super) struct FetchedAttempt {
     pub reused_from: Option<u64>,
     /// Whether the attempt may have continued from the checkpoint of an earlier one.
     pub resumed: bool,
+    /// The inputs and the checkpoint that it read, if the grid has recorded any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provenance: Option<FetchedProvenance>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub save: Option<Save>,
     pub files: Vec<FetchedFile>,
@@ -120,16 +137,9 @@ pub(super) struct FetchedFile {
     /// The target of a checkpoint's link. The size and the hash are those of this text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
-}
-
-impl Default for Record {
-    fn default() -> Self {
-        Self {
-            schema: SCHEMA.to_owned(),
-            jobs: Vec::new(),
-            pending: Vec::new(),
-        }
-    }
+    /// Whether the file is an input that the task didn't change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchanged_input: bool,
 }
 
 impl Record {
@@ -144,17 +154,37 @@ impl Record {
         }
 
         let content = BufReader::new(File::open(&path)?.take(MAX_RECORD_BYTES));
-        let record: Self = serde_json::from_reader(content)?;
-        if record.schema != SCHEMA {
+        let stored: Stored<'_> = serde_json::from_reader(content)?;
+        if stored.schema != SCHEMA {
             return Err(io::Error::other("it is of another release"));
+        }
+
+        let mut record = Self {
+            jobs: stored.jobs.into_owned(),
+            pending: stored.pending.into_owned(),
+        };
+        let inputs = SharedInputs::new(stored.inputs);
+        let jobs = record.jobs.iter_mut().chain(&mut record.pending);
+        let tasks = jobs.flat_map(|job| &mut job.tasks);
+        for entry in tasks.filter_map(|task| task.provenance.as_mut()) {
+            inputs.resolve(entry);
         }
         Ok(Some(record))
     }
 
     /// Replaces a directory's record, by way of a `temporary` file.
     pub fn write(&self, directory: &Path, temporary: &Path) -> Result<(), Failure> {
+        let jobs = self.jobs.iter().chain(&self.pending);
+        let tasks = jobs.flat_map(|job| &job.tasks);
+        let stored = Stored {
+            schema: SCHEMA.to_owned(),
+            jobs: Cow::Borrowed(self.jobs.as_slice()),
+            pending: Cow::Borrowed(self.pending.as_slice()),
+            inputs: provenance::lists_of(tasks.filter_map(|task| task.provenance.as_ref())),
+        };
+
         let path = directory.join(NAME);
-        let mut json = serde_json::to_vec_pretty(self)
+        let mut json = serde_json::to_vec_pretty(&stored)
             .map_err(|error| Failure::file("write", &path, &io::Error::from(error)))?;
         json.push(b'\n');
 
@@ -355,6 +385,7 @@ impl FetchedFile {
             overwritten: false,
             etag: None,
             link: None,
+            unchanged_input: false,
         }
     }
 

@@ -76,6 +76,7 @@ impl Fetch {
                 out_of_date: false,
                 reused_from: None,
                 resumed: false,
+                provenance: None,
                 save: None,
                 files: vec![staged.file],
             };
