@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    fs::File,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -94,7 +95,16 @@ impl Uv {
         let mut install = self.building(["pip", "install"], &environment.python)?;
         // The code changes while its version stays the same.
         install.args(["--reinstall", "--no-deps", "--compile-bytecode"]);
+
+        let _lock = package.is_dir().then(|| self.lock_sources()).transpose()?;
         process::output(install.arg(package), interrupt).map(drop)
+    }
+
+    /// Keeps other steps from building the Python package while the result lives. A build rewrites its generated sources.
+    pub fn lock_sources(&self) -> anyhow::Result<File> {
+        let script = File::open(self.root.join("python/build_protos.py"))?;
+        script.lock()?;
+        Ok(script)
     }
 
     /// The command that builds the wheel of `project` into a directory.

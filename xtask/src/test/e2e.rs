@@ -4,7 +4,7 @@ use std::{env, path::PathBuf, process::Command};
 
 use super::{StepContext, Tally, libtest, python};
 use crate::{
-    python::{Environment, Uv},
+    python::{Environment, Uv, newest_interpreter},
     tools,
     workspace::TestTarget,
 };
@@ -65,11 +65,10 @@ pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
     {
         context.optional(tools::unpack(workspace, "docker-registry", interrupt));
     }
-    context.tests(
-        "e2e",
-        &mut command(context, "grid", MAX_CONCURRENT_TESTS, &[PIXI, MINIO])?,
-        libtest::read,
-    )
+
+    let mut grid = command(context, "grid", MAX_CONCURRENT_TESTS, &[PIXI, MINIO])?;
+    grid.envs(context.optional(python_client(context)));
+    context.tests("e2e", &mut grid, libtest::read)
 }
 
 /// Runs the tests that measure times.
@@ -86,7 +85,25 @@ pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
         "MILLGRID_TEST_TOIL_PYTHON",
         Environment::locked(context.workspace, "toil", context.interrupt)?.python,
     );
+    soak.envs(context.optional(python_client(context)));
     context.tests("e2e", soak.envs(python::torch(context)), libtest::read)
+}
+
+/// The variable that names a Python with the package of this checkout. Other steps reinstall theirs, so it is a separate one.
+fn python_client(context: &StepContext) -> anyhow::Result<(&'static str, PathBuf)> {
+    let StepContext {
+        workspace,
+        interrupt,
+        ..
+    } = context;
+    let directory = workspace.cache("e2e-python");
+    let interpreter = newest_interpreter(interrupt)?;
+    let environment =
+        Environment::locked_in(directory, &interpreter, workspace, "package", interrupt)?;
+
+    let package = workspace.root.join("python");
+    Uv::install(workspace, interrupt)?.install_package(&environment, &package, interrupt)?;
+    Ok(("MILLGRID_TEST_PYTHON", environment.python))
 }
 
 /// Builds the container image of the programs under test.

@@ -100,7 +100,10 @@ fn install(context: &StepContext) -> anyhow::Result<(Environment, PathBuf)> {
     // `--clear` removes the wheel of an earlier version.
     let wheels = workspace.cache("python/wheel");
     let mut build = uv.build_wheel(&workspace.root.join("python"), &wheels)?;
+    let lock = uv.lock_sources()?;
     process::output(build.arg("--clear"), interrupt)?;
+    drop(lock);
+
     let wheel = fs::read_dir(&wheels)?
         .next()
         .context("uv built no wheel")??
