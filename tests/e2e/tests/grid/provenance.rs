@@ -182,5 +182,7 @@ fn every_file_names_its_run_after_each_kind_of_random_step() {
         seed: 1,
         rounds: 1,
         lists_unchanged_jobs: false,
+        python_interval: 4,
+        comparison_interval: 6,
     });
 }

@@ -4,9 +4,10 @@
 
 use std::fs;
 
-use e2e::{CommandLine, until};
+use e2e::{CommandLine, Finished, until};
 
 use super::{
+    clients::kinds_of,
     fetch_checks::Fetch,
     journal::{Parameters, Stamp},
     model::{Job, Listing, Reuse, Storage, Submission, Sweep, Task, Work},
@@ -41,6 +42,7 @@ impl Trial {
             code: self.code,
             has_optional_outputs: self.random.flip(),
             reuse: self.random.pick(&[Reuse::Never, Reuse::ByIndex])?,
+            notes: None,
         };
 
         self.submit(submission, "");
@@ -62,6 +64,7 @@ impl Trial {
             code: self.code,
             has_optional_outputs: outputs == Outputs::Optional,
             reuse,
+            notes: None,
         };
 
         self.submit(submission, "");
@@ -93,7 +96,8 @@ impl Trial {
     }
 
     pub fn export_and_set(&mut self) -> Option<bool> {
-        let earlier = self.pick_job(|job| job.sweep().is_some())?;
+        let earlier =
+            self.pick_job(|job| job.sweep().is_some() && job.submission.notes.is_none())?;
         let mut sweep = self.model.jobs[&earlier].sweep()?.clone();
         let setting = if self.random.flip() {
             sweep.a = vec![self.random.pick(&SWEPT_VALUES)?];
@@ -109,10 +113,8 @@ impl Trial {
 
         let exported = self.command(&format!("job export {earlier}")).ok();
         fs::write(self.grid.file("again.toml"), exported.stdout).unwrap();
-        self.add_job(
-            &format!("submit --wait -f again.toml --set {setting}"),
-            submission,
-        );
+        let submitted = self.command(&format!("submit --wait -f again.toml --set {setting}"));
+        self.add_job(&submitted, submission);
         Some(true)
     }
 
@@ -149,13 +151,14 @@ impl Trial {
             code: self.code,
             has_optional_outputs: false,
             reuse: Reuse::Never,
+            notes: None,
         };
 
         let id = self.submit(submission, &options);
         &self.model.jobs[&id]
     }
 
-    fn submit(&mut self, submission: Submission, options: &str) -> u64 {
+    pub fn submit(&mut self, submission: Submission, options: &str) -> u64 {
         let project = Project::directory(submission.code);
         let reuse = match submission.reuse {
             Reuse::Never => "",
@@ -180,12 +183,13 @@ impl Trial {
         let words = format!(
             "submit --wait --ship {project} {options} {reuse} --out res/ {optional} {work}"
         );
-        self.add_job(&words, submission)
+        let submitted = self.command_by_turns(&words);
+        self.add_job(&submitted, submission)
     }
 
-    /// Runs a submit that waits. Its exit code is that of the job, which may fail.
-    fn add_job(&mut self, words: &str, submission: Submission) -> u64 {
-        let id = self.command(words).id();
+    /// Adds the job of a submit that has waited. Its exit code is that of the job, which may fail.
+    fn add_job(&mut self, submitted: &Finished, submission: Submission) -> u64 {
+        let id = submitted.id();
         let same_id = self.model.jobs.insert(id, Job::new(submission));
         assert!(same_id.is_none(), "two jobs have the id {id}");
 
@@ -221,7 +225,9 @@ impl Trial {
     pub fn retry_all(&mut self) -> Option<bool> {
         let id = self.pick_job(Job::has_intact_results)?;
 
-        self.between_fetches(id, |trial| trial.retry(id, "", |_| true));
+        self.between_fetches(id, |trial| {
+            trial.retry(id, "", |_| true);
+        });
         Some(true)
     }
 
@@ -355,7 +361,7 @@ impl Trial {
     }
 
     /// Commits a version for a job's next retry, and returns the option that ships it.
-    fn ship(&mut self, id: u64, quality: Quality) -> String {
+    pub fn ship(&mut self, id: u64, quality: Quality) -> String {
         let version = self.add_version(quality);
         self.model.jobs.get_mut(&id).unwrap().submission.code = version;
         format!("--ship {}", Project::directory(version))
@@ -367,14 +373,19 @@ impl Trial {
     }
 
     /// Retries a job, and checks that exactly the selected tasks get a new attempt.
-    fn retry(&mut self, id: u64, options: &str, is_selected: fn(&Task) -> bool) {
+    pub fn retry(&mut self, id: u64, options: &str, is_selected: fn(&Task) -> bool) -> Finished {
         let before = self.model.jobs[&id].tasks.clone();
 
-        let output = self.command(&format!("retry {id} {options}"));
+        let output = self.command_by_turns(&format!("retry {id} {options}"));
         let may_refuse_dependent = options.contains("--dependents");
         if !may_refuse_dependent || output.code != CONFLICT {
-            output.ok();
+            output.clone().ok();
         }
+
+        let notes = self.model.jobs[&id].submission.notes;
+        let is_edited = notes.is_some_and(|version| version != self.inputs);
+        let has_warned = kinds_of(&output).contains("edited-files");
+        assert_eq!(has_warned, is_edited, "{}", output.stderr);
         self.wait_and_observe();
 
         for (earlier, task) in before.iter().zip(&self.model.jobs[&id].tasks) {
@@ -384,6 +395,7 @@ impl Trial {
                 "{task:#?}"
             );
         }
+        output
     }
 
     fn wait_and_observe(&mut self) {
@@ -452,7 +464,7 @@ impl Trial {
         self.fetch(&fetch);
     }
 
-    fn fetch_listing(&mut self, id: u64, listing: Listing) {
+    pub fn fetch_listing(&mut self, id: u64, listing: Listing) {
         let fetch = Fetch {
             listing,
             ..self.plain_fetch(id)
@@ -460,7 +472,7 @@ impl Trial {
         self.fetch(&fetch);
     }
 
-    fn plain_fetch(&mut self, id: u64) -> Fetch {
+    pub fn plain_fetch(&mut self, id: u64) -> Fetch {
         Fetch {
             job: id,
             index: None,
@@ -473,7 +485,7 @@ impl Trial {
 
 /// The choice of jobs.
 impl Trial {
-    fn pick_job(&mut self, is_suitable: impl Fn(&Job) -> bool) -> Option<u64> {
+    pub fn pick_job(&mut self, is_suitable: impl Fn(&Job) -> bool) -> Option<u64> {
         let mut ids = self.model.recent_ids();
         ids.retain(|id| is_suitable(&self.model.jobs[id]));
         self.random.pick(&ids)

@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use e2e::{CommandLine, Finished};
 
 use super::{
+    clients::kinds_of,
     journal::{Stamp, files_below},
     model::{ExpectedFile, Listing, Storage},
-    record::{Claim, FetchedDirectory, check_table},
+    record::{Claim, FetchedDirectory, KEPT, check_table},
+    training::BASE,
     trial::Trial,
 };
 
@@ -36,7 +38,7 @@ struct Fetched<'a> {
 }
 
 impl Fetch {
-    fn command(&self) -> String {
+    pub fn command(&self) -> String {
         let task = self
             .index
             .map(|index| format!(".{index}"))
@@ -45,6 +47,7 @@ impl Fetch {
             Listing::Results => String::new(),
             Listing::Revision(revision) => format!(" --revision {revision}"),
             Listing::Failed => " --failed".to_owned(),
+            Listing::Checkpoints => " --checkpoint".to_owned(),
         };
         let replace = if self.replaces { " --replace" } else { "" };
 
@@ -62,7 +65,12 @@ impl Trial {
         expected.retain(|_, file| fetch.index.is_none_or(|index| index == file.index));
 
         let before = self.read_and_check(&fetch.directory);
-        let output = self.command(&fetch.command());
+        let client = self.next_client();
+        let output = if self.random.below(self.plan.comparison_interval) == 0 {
+            self.fetch_with_both(fetch, client)
+        } else {
+            self.command_of(client, &fetch.command())
+        };
         let after = self.read_and_check(&fetch.directory);
 
         let may_be_missing = expected
@@ -80,7 +88,9 @@ impl Trial {
         fetched.check_new_files();
         fetched.check_earlier_files();
         fetched.check_warnings();
+        fetched.check_own_files();
         self.check_current_files(&fetched);
+        self.check_mixed_inputs(&fetched);
     }
 
     /// Fetches every result that any job has published and nobody has cleaned.
@@ -100,7 +110,7 @@ impl Trial {
         }
     }
 
-    /// Reads a directory, and checks that its record names the true origin of every file.
+    /// Reads a directory, and checks that its record names the true origin of every file, and that none of the user's is gone.
     pub fn read_and_check(&self, directory: &str) -> FetchedDirectory {
         let found = FetchedDirectory::of(files_below(&self.grid.file(directory)));
 
@@ -109,9 +119,19 @@ impl Trial {
         assert_eq!(recorded, present, "in `{directory}`");
 
         for (path, claim) in &found.claims {
-            if !claim.is_overwritten {
-                self.check_origin(claim, Stamp::parse(&found.files[path]));
+            let content = &found.files[path];
+            assert_eq!(claim.is_unchanged_input, content == BASE, "{claim:#?}");
+
+            if !claim.is_overwritten && !claim.is_unchanged_input {
+                let stamp = Stamp::parse(content);
+                self.check_origin(claim, stamp);
+                check_provenance(claim, stamp);
             }
+        }
+
+        for (_, content) in self.own_files.iter().filter(|(name, _)| name == directory) {
+            let is_there = found.own.values().any(|own| own == content);
+            assert!(is_there, "`{directory}` has lost {content}");
         }
         found
     }
@@ -134,6 +154,24 @@ impl Trial {
         assert_eq!(claim.job, stamp.job, "{claim:#?}");
         assert_eq!(claim.index, stamp.index, "{claim:#?}");
         assert_eq!(claim.attempt, stamp.attempt, "{claim:#?}");
+    }
+
+    /// Checks that a fetch of results warns of mixed inputs if and only if there are any.
+    fn check_mixed_inputs(&self, fetched: &Fetched<'_>) {
+        let Fetch { job, listing, .. } = *fetched.fetch;
+        let job = &self.model.jobs[&job];
+        if fetched.output.code != 0 || job.kept_files(listing) < job.files(listing).len() {
+            return;
+        }
+
+        let lists_results = matches!(listing, Listing::Results | Listing::Revision(_));
+        let has_warned = kinds_of(&fetched.output).contains("mixed-inputs");
+        assert_eq!(
+            has_warned,
+            lists_results && job.mixes_inputs(listing),
+            "{}",
+            fetched.output.stderr
+        );
     }
 
     /// Checks the files of the fetched job that pass for current, whichever fetch wrote them.
@@ -159,7 +197,12 @@ impl Trial {
                 check_table(&fetched.after.files[path], job);
             }
         }
-        if job.is_labelled && fetched.fetch.listing != Listing::Failed {
+        if job.is_labelled
+            && matches!(
+                fetched.fetch.listing,
+                Listing::Results | Listing::Revision(_)
+            )
+        {
             fetched.says(&["out of date"]);
         }
     }
@@ -213,6 +256,7 @@ impl Fetched<'_> {
         let of_files = self.after.claims.values().map(|claim| claim.job);
         let mut others: BTreeSet<u64> = of_files
             .chain(self.after.tables.values().copied())
+            .chain(self.after.edited_jobs.iter().copied())
             .collect();
         others.remove(&self.fetch.job);
 
@@ -234,15 +278,41 @@ impl Fetched<'_> {
             let is_superseded = claim.status == "superseded";
             match self.fetch.listing {
                 _ if claim.status == "failed" => assert!(path.contains("attempt-"), "`{path}`"),
+                Listing::Checkpoints if claim.status == "checkpoint" => {}
+                _ if claim.status == "checkpoint" => self.says(&["also holds", "checkpoints"]),
                 Listing::Revision(revision) if claim.revision != Some(revision) => {
                     self.says(&["also holds", "another revision"]);
                 }
-                Listing::Results | Listing::Failed if is_superseded => {
+                Listing::Results | Listing::Failed | Listing::Checkpoints if is_superseded => {
                     self.says(&["also holds", "a retry has superseded"]);
                 }
-                Listing::Results | Listing::Revision(_) | Listing::Failed => {}
+                Listing::Results
+                | Listing::Revision(_)
+                | Listing::Failed
+                | Listing::Checkpoints => {}
             }
         }
+    }
+
+    /// Checks that a file of the user's has moved only if it was in the way, and that the fetch has said so.
+    fn check_own_files(&self) {
+        let mut has_moved_any = false;
+
+        for (path, content) in &self.before.own {
+            if self.after.own.get(path) == Some(content) {
+                continue;
+            }
+            let below = format!("{path}/");
+            let mut places = self.expected.keys();
+            let is_in_the_way = places.any(|place| place == path || place.starts_with(&below));
+
+            assert!(is_in_the_way, "`{path}` has moved");
+            assert!(!path.starts_with(KEPT), "`{path}` has moved again");
+            has_moved_any = true;
+        }
+
+        let has_warned = kinds_of(&self.output).contains("kept-files");
+        assert_eq!(has_warned, has_moved_any, "{}", self.output.stderr);
     }
 
     fn claims_of_job(&self) -> impl Iterator<Item = (&String, &Claim)> {
@@ -258,6 +328,24 @@ impl Fetched<'_> {
         assert!(
             remarks.lines().any(has_all),
             "no line has {phrases:?}:\n{remarks}"
+        );
+    }
+}
+
+/// Checks that the record names the inputs and the checkpoint that a result's attempt has read.
+fn check_provenance(claim: &Claim, stamp: Stamp) {
+    if stamp.resumed.is_some() {
+        assert!(claim.may_have_resumed, "{claim:#?}");
+    }
+
+    // The grid has no provenance of the other files.
+    if ["current", "superseded"].contains(&claim.status.as_str()) {
+        assert_eq!(claim.model_size, stamp.model, "{claim:#?}");
+        assert_eq!(claim.resumed_attempt, stamp.resumed, "{claim:#?}");
+        assert_eq!(
+            claim.may_have_resumed,
+            stamp.resumed.is_some(),
+            "{claim:#?}"
         );
     }
 }

@@ -164,6 +164,7 @@ impl Trial {
             number,
             revision,
             files: run.wrote.clone(),
+            saved: run.saved.clone(),
             read: run.read.clone(),
             found_at: self.observations,
             storage: Storage::Intact,
@@ -176,6 +177,10 @@ impl Trial {
         let task = &job.tasks[run.stamp.index as usize];
         assert_eq!(run.stamp.parameters, task.parameters, "{run:#?}");
         assert_eq!(run.stamp.code, job.submission.code, "{run:#?}");
+        assert_eq!(run.stamp.notes, job.submission.notes, "{run:#?}");
+
+        let present_object = job.submission.notes.map(|_| self.inputs);
+        assert_eq!(run.stamp.model, present_object, "{run:#?}");
 
         let Work::Merge {
             source,

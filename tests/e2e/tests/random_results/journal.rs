@@ -25,6 +25,12 @@ pub struct Stamp {
     /// The version of the code.
     pub code: u64,
     pub parameters: Parameters,
+    /// The version of the object that a training has read.
+    pub model: Option<u64>,
+    /// The version of the local file that it has read.
+    pub notes: Option<u64>,
+    /// The attempt whose checkpoint it has read.
+    pub resumed: Option<u64>,
 }
 
 /// An attempt whose process ran.
@@ -33,6 +39,8 @@ pub struct Run {
     pub stamp: Stamp,
     pub has_exited_with_zero: bool,
     pub wrote: Files,
+    /// The files of the checkpoint that it left.
+    pub saved: Files,
     /// The files that a merge got from its `job:` input.
     pub read: Files,
     /// The table that a merge got from its `rows:` input.
@@ -47,12 +55,13 @@ pub struct Journal {
 impl Stamp {
     /// Reads the stamp in a file. Panics for a file that no task wrote, such as a shipped one.
     pub fn parse(content: &str) -> Self {
-        let number = |name: &str| {
+        let optional = |name: &str| {
             let mut words = content.split_whitespace();
             let value = words.find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
-            let value = value.unwrap_or_else(|| panic!("no task wrote this: {content}"));
-            value.parse::<u64>().unwrap()
+            value.map(|value| value.parse::<u64>().unwrap())
         };
+        let number =
+            |name: &str| optional(name).unwrap_or_else(|| panic!("no task wrote this: {content}"));
 
         Self {
             job: number("job"),
@@ -63,6 +72,9 @@ impl Stamp {
                 a: number("a"),
                 b: number("b"),
             },
+            model: optional("model"),
+            notes: optional("notes"),
+            resumed: optional("resumed"),
         }
     }
 }
@@ -109,6 +121,7 @@ fn read_run(entry: &Path) -> Run {
         stamp: Stamp::parse(&read("stamp").unwrap()),
         has_exited_with_zero: !["fails", "hangs"].contains(&behaviour.trim()),
         wrote: files_below(&entry.join("wrote")),
+        saved: files_below(&entry.join("saved")),
         read: files_below(&entry.join("read")),
         rows: read("rows.csv").ok(),
     }

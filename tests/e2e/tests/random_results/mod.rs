@@ -2,17 +2,22 @@
 //!
 //! The tasks keep a [journal] of what they really did. The [model] is built from it and from the test's own steps, and
 //! uses no code of the product. After every step, [grid_checks] and [fetch_checks] compare Millgrid's claims with it.
+//! The command line and the Python package take turns ([clients]), and [twins] compares them.
 
 mod actions;
+mod clients;
 mod fetch_checks;
 mod grid_checks;
 mod journal;
+mod mishaps;
 mod model;
 mod project;
 mod random;
 mod record;
 mod steps;
+mod training;
 mod trial;
+mod twins;
 
 use test_needs::Need;
 
@@ -29,6 +34,10 @@ pub struct Plan {
     pub rounds: u32,
     /// Whether `job outputs` is also checked for the recent jobs that a step didn't change.
     pub lists_unchanged_jobs: bool,
+    /// Python gets one in so many turns. Its commands take longer to start.
+    pub python_interval: u64,
+    /// One in so many fetches is repeated by the other client, and compared.
+    pub comparison_interval: u64,
 }
 
 /// Plays a plan on a grid of its own. A failure prints the seed and the steps so far.

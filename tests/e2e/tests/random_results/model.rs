@@ -1,8 +1,8 @@
 //! The jobs that the test has submitted, and the files that their attempts really wrote.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::journal::{Files, Parameters};
+use super::journal::{Files, Parameters, Stamp};
 
 /// Steps change only this many of the newest jobs, so that a long run doesn't slow down.
 const RECENT_JOBS: usize = 8;
@@ -21,6 +21,8 @@ pub struct Submission {
     pub code: u64,
     pub has_optional_outputs: bool,
     pub reuse: Reuse,
+    /// For a training, the version of the local file that was sent.
+    pub notes: Option<u64>,
 }
 
 #[derive(Debug, Clone)]
@@ -78,6 +80,8 @@ pub struct Attempt {
     /// The revision under which the attempt has succeeded; `None` if it has failed or was cancelled.
     pub revision: Option<u64>,
     pub files: Files,
+    /// The files of the checkpoint that it left.
+    pub saved: Files,
     /// The files that a merge has read.
     pub read: Files,
     /// The number of the observation that found the attempt.
@@ -101,6 +105,7 @@ pub enum Listing {
     Results,
     Revision(u64),
     Failed,
+    Checkpoints,
 }
 
 /// A file that a listing must have.
@@ -196,6 +201,13 @@ impl Job {
             .count()
     }
 
+    /// Whether the files of a listing were made from different versions of the object on S3.
+    pub fn mixes_inputs(&self, listing: Listing) -> bool {
+        let files = self.files(listing).into_values();
+        let versions = BTreeSet::from_iter(files.map(|file| Stamp::parse(&file.content).model));
+        versions.len() > 1
+    }
+
     /// The present results, laid out as in a `job:` input.
     pub fn result_files(&self) -> Files {
         let files = self.files(Listing::Results).into_iter();
@@ -221,15 +233,19 @@ impl Job {
             for attempt in task.listed_attempts(listing) {
                 let directory = match listing {
                     Listing::Failed => format!("attempt-{}/", attempt.number),
-                    Listing::Results | Listing::Revision(_) => String::new(),
+                    Listing::Results | Listing::Revision(_) | Listing::Checkpoints => String::new(),
+                };
+                let (contents, status) = match listing {
+                    Listing::Checkpoints => (&attempt.saved, "checkpoint"),
+                    _ => (&attempt.files, task.status_of(attempt)),
                 };
 
-                for (path, content) in &attempt.files {
+                for (path, content) in contents {
                     let file = ExpectedFile {
                         index,
                         attempt: attempt.number,
                         revision: attempt.revision,
-                        status: task.status_of(attempt),
+                        status,
                         content: content.clone(),
                         storage: attempt.storage,
                     };
@@ -295,6 +311,7 @@ impl Task {
             Listing::Results => self.status_of(attempt) == "current",
             Listing::Revision(revision) => attempt.revision == Some(revision),
             Listing::Failed => attempt.revision.is_none(),
+            Listing::Checkpoints => attempt.number == self.latest,
         };
         self.attempts.iter().filter(is_listed).collect()
     }

@@ -1,6 +1,6 @@
 //! Reads Millgrid's claims about files: the record of a fetch, and tables of rows (`docs/guide/results.md`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use e2e::{text, whole};
 use serde_json::Value;
@@ -10,12 +10,20 @@ use super::{
     model::Job,
 };
 
-const NAME: &str = ".millgrid-fetch.json";
+pub const NAME: &str = ".millgrid-fetch.json";
+pub const PARTIAL: &str = ".millgrid-partial/";
+pub const KEPT: &str = ".millgrid-kept/";
+/// The start of every file that the user writes.
+pub const OWN_MARK: &str = "the user's file";
 
 /// The content of a fetched directory.
 pub struct FetchedDirectory {
-    /// All files but the record.
+    /// The files that fetches have put in place, without the record.
     pub files: Files,
+    /// The files that the user has written, wherever they are now.
+    pub own: Files,
+    /// The jobs of the recorded files that the user has overwritten.
+    pub edited_jobs: BTreeSet<u64>,
     /// The record's claims about the tasks' files, by path.
     pub claims: BTreeMap<String, Claim>,
     /// The job of each table of rows, by path.
@@ -35,38 +43,89 @@ pub struct Claim {
     pub is_out_of_date: bool,
     pub reused_from: Option<u64>,
     pub is_overwritten: bool,
+    pub is_unchanged_input: bool,
+    /// The size of the object that a training has read.
+    pub model_size: Option<u64>,
+    pub resumed_attempt: Option<u64>,
+    pub may_have_resumed: bool,
 }
 
 impl FetchedDirectory {
+    /// Sorts a directory's files, and checks that the record has the hash of each that the user hasn't edited.
     pub fn of(mut files: Files) -> Self {
         let record = files.remove(NAME);
         let record: Value = record.map_or(Value::Null, |json| serde_json::from_str(&json).unwrap());
+        files.retain(|path, _| !path.starts_with(PARTIAL));
 
-        let mut claims = BTreeMap::new();
-        let mut tables = BTreeMap::new();
+        let (own, files) = files
+            .into_iter()
+            .partition(|(_, content)| content.starts_with(OWN_MARK));
+        let mut found = Self {
+            files,
+            own,
+            claims: BTreeMap::new(),
+            tables: BTreeMap::new(),
+            edited_jobs: BTreeSet::new(),
+        };
+
         for job in items(&record["jobs"]) {
-            if let Some(path) = job["table"]["path"].as_str() {
-                tables.insert(path.to_owned(), whole(job, "job_id"));
-            }
-            for task in items(&job["tasks"]) {
-                for file in items(&task["files"]) {
-                    let path = text(file, "path");
-                    let other = claims.insert(path.to_owned(), Claim::of(job, task, file));
-                    assert!(other.is_none(), "`{path}` is in the record twice");
+            found.add_job(job, &record, false);
+        }
+        for job in items(&record["pending"]) {
+            found.add_job(job, &record, true);
+        }
+        found
+    }
+
+    fn add_job(&mut self, job: &Value, record: &Value, is_pending: bool) {
+        let id = whole(job, "job_id");
+        let table = &job["table"];
+        if !table.is_null() && self.takes(table, id, is_pending) {
+            self.tables.insert(text(table, "path").to_owned(), id);
+        }
+
+        for task in items(&job["tasks"]) {
+            for file in items(&task["files"]) {
+                if self.takes(file, id, is_pending) {
+                    let claim = Claim::of(job, task, file, record);
+                    self.claims.insert(text(file, "path").to_owned(), claim);
                 }
             }
         }
+    }
 
-        Self {
-            files,
-            claims,
-            tables,
+    /// Whether an entry of the record describes the file at its path. Only a pending or an edited one may not.
+    fn takes(&mut self, entry: &Value, job: u64, is_pending: bool) -> bool {
+        let path = text(entry, "path");
+        let is_claimed = self.claims.contains_key(path) || self.tables.contains_key(path);
+        let has_hash = self.files.get(path).is_some_and(|content| {
+            blake3::hash(content.as_bytes()).to_hex().as_str() == text(entry, "blake3")
+        });
+
+        if is_pending {
+            return has_hash && !is_claimed;
         }
+        if self.own.contains_key(path) {
+            self.edited_jobs.insert(job);
+            return false;
+        }
+        assert!(!is_claimed, "`{path}` is in the record twice");
+        assert!(has_hash, "job {job} has no such file: {entry}");
+        true
     }
 }
 
 impl Claim {
-    fn of(job: &Value, task: &Value, file: &Value) -> Self {
+    fn of(job: &Value, task: &Value, file: &Value, record: &Value) -> Self {
+        let provenance = &task["provenance"];
+        let inputs = provenance["inputs"]
+            .as_str()
+            .map(|key| &record["inputs"][key]["versions"]);
+        let model = inputs
+            .into_iter()
+            .flat_map(items)
+            .find(|input| input["url"] == "s3://dev/model");
+
         let revision = task["revision"].as_u64();
         let commit = revision.map(|number| {
             let mut revisions = items(&job["revisions"]).iter();
@@ -86,6 +145,10 @@ impl Claim {
             is_out_of_date: task["out_of_date"] == true,
             reused_from: task["reused_from"].as_u64(),
             is_overwritten: file["overwritten"] == true,
+            is_unchanged_input: file["unchanged_input"] == true,
+            model_size: model.map(|input| whole(input, "size")),
+            resumed_attempt: provenance["resumed_attempt"].as_u64(),
+            may_have_resumed: task["resumed"] == true,
         }
     }
 }

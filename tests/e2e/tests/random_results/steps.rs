@@ -1,4 +1,4 @@
-//! The kinds of step. [`super::actions`] has their commands.
+//! The kinds of step. [`super::actions`], [`super::training`], [`super::mishaps`] and [`super::twins`] have their commands.
 
 use super::{actions::Outputs, model::Reuse, trial::Trial};
 
@@ -29,10 +29,19 @@ pub enum Step {
     FetchReplace,
     FetchRevision,
     FetchFailed,
+    SubmitTraining,
+    EditInputs,
+    ResumeCheckpoints,
+    DiscardCheckpoints,
+    FetchCheckpoints,
+    UnchangedInput,
+    OwnFiles,
+    KillFetch,
+    CompareSubmits,
 }
 
 impl Step {
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 34] = [
         Self::SubmitSingle,
         Self::SubmitRequired,
         Self::SubmitOptional,
@@ -58,6 +67,15 @@ impl Step {
         Self::FetchReplace,
         Self::FetchRevision,
         Self::FetchFailed,
+        Self::SubmitTraining,
+        Self::EditInputs,
+        Self::ResumeCheckpoints,
+        Self::DiscardCheckpoints,
+        Self::FetchCheckpoints,
+        Self::UnchangedInput,
+        Self::OwnFiles,
+        Self::KillFetch,
+        Self::CompareSubmits,
     ];
 
     /// The steps that make this one possible, or at least likely to be.
@@ -70,6 +88,10 @@ impl Step {
             Self::Restore => &[Self::SubmitRequired, Self::BackUp, Self::RetryAll],
             Self::FetchRevision => &[Self::SubmitRequired, Self::RetryAll],
             Self::FetchReplace => &[Self::SubmitRequired, Self::Fetch, Self::Merge],
+            Self::EditInputs
+            | Self::ResumeCheckpoints
+            | Self::DiscardCheckpoints
+            | Self::FetchCheckpoints => &[Self::SubmitTraining],
             _ => &[Self::SubmitRequired],
         }
     }
@@ -105,6 +127,15 @@ impl Trial {
             Step::FetchReplace => self.fetch_and_replace(),
             Step::FetchRevision => self.fetch_superseded(),
             Step::FetchFailed => self.fetch_failed(),
+            Step::SubmitTraining => self.submit_training(),
+            Step::EditInputs => self.retry_with_edited_inputs(),
+            Step::ResumeCheckpoints => self.resume_checkpoints(),
+            Step::DiscardCheckpoints => self.discard_checkpoints(),
+            Step::FetchCheckpoints => self.fetch_checkpoints(),
+            Step::UnchangedInput => self.publish_unchanged_input(),
+            Step::OwnFiles => self.write_own_files(),
+            Step::KillFetch => self.kill_fetch(),
+            Step::CompareSubmits => self.compare_submits(),
         };
 
         if outcome.is_none() {

@@ -5,6 +5,10 @@ set -eu
 . ./settings.sh
 
 stamp="job=$MILLGRID_JOB_ID index=$MILLGRID_TASK_INDEX attempt=$MILLGRID_ATTEMPT code=$code a=$1 b=$2"
+# A training also says which inputs and which checkpoint it has read.
+if [ -f model ]; then stamp="$stamp model=$(wc -c < model) notes=$(cat notes)"; fi
+if [ -f ckpt/state ]; then stamp="$stamp resumed=$(sed 's/.* attempt=\([0-9]*\) .*/\1/' ckpt/state)"; fi
+
 entry=$journal/unfinished/$MILLGRID_JOB_ID.$MILLGRID_TASK_INDEX.$MILLGRID_ATTEMPT.$$
 mkdir -p "$entry/wrote/res"
 
@@ -17,6 +21,10 @@ write() {
 }
 if [ "$behaviour" != silent ]; then write res/result; fi
 if [ "$behaviour" = complete ]; then write res/extra; fi
+if [ "$behaviour" = fails ] && [ -f model ]; then
+    mkdir -p ckpt "$entry/saved/ckpt"
+    echo "$stamp file=ckpt/state" | tee "$entry/saved/ckpt/state" > ckpt/state
+fi
 
 if [ -d parts ]; then cp -R parts "$entry/read"; fi
 if [ -f rows.csv ]; then cp rows.csv "$entry/"; fi

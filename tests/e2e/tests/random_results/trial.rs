@@ -1,11 +1,12 @@
 //! One run of the test: its grid, its model, and the steps so far.
 
-use std::{thread, time::Duration};
+use std::{path::PathBuf, thread, time::Duration};
 
 use e2e::{CommandLine, Finished, Grid, Options, Test};
 
 use super::{
     Plan,
+    clients::{self, Client},
     journal::{Journal, Run},
     model::Model,
     project::{Project, Quality},
@@ -22,11 +23,17 @@ pub const DIRECTORIES: [&str; 2] = ["out", "other"];
 pub struct Trial {
     pub plan: Plan,
     pub grid: Test,
+    /// A Python that has the package.
+    pub python: Option<PathBuf>,
     pub random: Random,
     pub journal: Journal,
     pub project: Project,
     /// The version of the code that submits ship. It is flawed.
     pub code: u64,
+    /// The version of a training's inputs, on S3 and in the user's directory.
+    pub inputs: u64,
+    /// The directory and the content of each file that the user has written among fetched ones.
+    pub own_files: Vec<(String, String)>,
     pub model: Model,
     pub backup: Option<Backup>,
     /// The runs whose outputs another task may reuse.
@@ -56,31 +63,29 @@ impl Trial {
         let mut project = Project::new(journal.path.clone());
         let code = project.add_version(Quality::Flawed, &mut random, &grid);
 
-        Self {
+        let mut trial = Self {
             plan,
             grid,
+            python: clients::find_python(),
             random,
             journal,
             project,
             code,
+            inputs: 0,
+            own_files: Vec::new(),
             model: Model::default(),
             backup: None,
             good_runs: Vec::new(),
             observations: 0,
             history: Vec::new(),
-        }
+        };
+        trial.write_inputs();
+        trial
     }
 
-    /// Runs a command of a step. Its words are separated by blanks.
+    /// Runs a command of a step with the command line. Its words are separated by blanks.
     pub fn command(&mut self, words: &str) -> Finished {
-        let words = Vec::from_iter(words.split_whitespace());
-        let finished = self.grid.millgrid(&words);
-        self.history.push(format!(
-            "    millgrid {}  # exit code {}",
-            words.join(" "),
-            finished.code
-        ));
-        finished
+        self.command_of(Client::CommandLine, words)
     }
 
     /// Runs a command with the recent jobs as its last arguments, and doesn't note it as a part of a step.

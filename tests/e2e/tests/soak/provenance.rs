@@ -20,6 +20,8 @@ fn every_file_names_its_run_after_hundreds_of_random_steps() {
         seed,
         rounds: 10,
         lists_unchanged_jobs: true,
+        python_interval: 2,
+        comparison_interval: 1,
     });
 }
 
