@@ -72,6 +72,9 @@ class Grid:
     def require_rules(self, *_: Any) -> None:
         pass
 
+    def follows(self, _: int) -> bool:
+        return True
+
     def listed(self, name: str) -> dict[str, Any]:
         content = self.objects.get(name, b"gone")
         links = {"url": f"s3://b/{name}", "download_url": self.address + name}

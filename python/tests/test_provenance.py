@@ -45,7 +45,7 @@ def test_results_name_their_inputs_and_checkpoint(
         (1, "base.pt"): (4, True),
         (1, "steps"): (2, False),
     }
-    assert "tasks 0, 1 published an unchanged input, `base.pt`; task 0 also wrote `lost`" in caplog.text
+    assert "tasks 0, 1 published an unchanged input, `base.pt`; task 0 also wrote `ckpt/steps`, `lost`" in caplog.text
 
     resumed, discarded = job.provenance().values()
     assert (resumed.resumed_attempt, resumed.resumed_other_revision) == (1, 0)
