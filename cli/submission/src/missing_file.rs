@@ -74,15 +74,15 @@ pub async fn hint(job: &Job, grid: &client::Grid, context: &Context) {
                 index,
                 ..ReadLogsRequest::default()
             };
-            let Ok(Ok(tail)) = timeout(
+            let Ok(Ok(lines)) = timeout(
                 LOG_TIMEOUT,
-                tail::read(grid, &request, LogStream::Stderr, LINES),
+                tail::excerpt(grid, &request, LogStream::Stderr, LINES),
             )
             .await
             else {
                 return;
             };
-            String::from_utf8_lossy(&tail.content).into_owned()
+            lines.join("\n")
         }
         _ => return,
     };

@@ -30,6 +30,8 @@ SUBMIT_SECONDS = 300.0
 CANCELS = 8
 #: The number of log lines in the message about a failed job.
 TAIL_LINES = 30
+#: They are taken from this much of the end of the log.
+TAIL_CHARACTERS = 8192
 #: Longer names and labels are cut: the grid takes 256 bytes.
 NAME_BYTES = 200
 #: Has temporary files of rules written to the attempt's scratch space, where it has some.
@@ -147,8 +149,9 @@ class GridJobs:
             return f"{what}; its log can't be read: {error}\n", ""
         path = Path(".snakemake/millgrid_logs", rule(sent.info.job), f"{sent.job.id}.log").absolute()
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text("".join(lines))
-        tail = "".join(f"        {line.rstrip()}\n" for line in last_states(lines)[-TAIL_LINES:])
+        log = "".join(lines)
+        path.write_text(log)
+        tail = "".join(f"        {line.rstrip()}\n" for line in last_states([log[-TAIL_CHARACTERS:]])[-TAIL_LINES:])
         return f"{what}\n{tail}", str(path)
 
     def seconds_to_explain(self) -> float:

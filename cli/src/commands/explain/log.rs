@@ -15,6 +15,8 @@ use tokio::time::Instant;
 const LINES: usize = 20;
 /// The lines that are reserved for standard output.
 const MIN_STDOUT_LINES: usize = 5;
+/// A longer line loses its middle.
+const MAX_LINE_CHARACTERS: usize = 400;
 /// A log that can't be read by then is left out: the explanation is what was asked for.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -64,12 +66,24 @@ fn joined(stdout: &[String], stderr: &[String]) -> String {
         .len()
         .min(LINES.saturating_sub(stderr.len()).max(MIN_STDOUT_LINES));
     let of_stderr = stderr.len().min(LINES - of_stdout);
-    [
-        &stdout[stdout.len() - of_stdout..],
-        &stderr[stderr.len() - of_stderr..],
-    ]
-    .concat()
-    .join("\n")
+
+    let stdout = &stdout[stdout.len() - of_stdout..];
+    let stderr = &stderr[stderr.len() - of_stderr..];
+    let lines = stdout.iter().chain(stderr).map(|line| shortened(line));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Both ends stay, because an error may stand before or after a long value.
+fn shortened(line: &str) -> String {
+    let count = line.chars().count();
+    if count <= MAX_LINE_CHARACTERS {
+        return line.to_owned();
+    }
+
+    let half = MAX_LINE_CHARACTERS / 2;
+    let start: String = line.chars().take(half - 1).collect();
+    let end: String = line.chars().skip(count - half).collect();
+    format!("{start}…{end}")
 }
 
 #[cfg(test)]
@@ -99,5 +113,16 @@ mod tests {
         check(30, 30, (5, 15));
         check(2, 30, (2, 18));
         check(30, 8, (12, 8));
+    }
+
+    #[test]
+    fn a_long_line_keeps_its_ends() {
+        let line = format!("error: {} is too long", "é".repeat(100_000));
+        let tail = joined(&[], &[line]);
+
+        assert_eq!(tail.chars().count(), MAX_LINE_CHARACTERS);
+        assert!(tail.starts_with("error: é"));
+        assert!(tail.contains("é…é"));
+        assert!(tail.ends_with("é is too long"));
     }
 }
