@@ -41,7 +41,7 @@ def test_instant_calls_share_tasks_after_a_wait_in_the_queue(
     assert len(tasks) < 100
 
 
-def test_probes_double_slowly_in_the_queue_and_quickly_while_one_runs() -> None:
+def test_probes_double_slowly_in_the_queue_and_quickly_once_one_has_run_long() -> None:
     line = calls.Line(add, 0, "add")
     line.calls.extend(calls.Call(calls.GridFuture(), b"") for _ in range(600))
     job = calls.Job(line, [])
@@ -60,7 +60,15 @@ def test_probes_double_slowly_in_the_queue_and_quickly_while_one_runs() -> None:
     first = line.probes[0].task
     assert first is not None
     first.started_at = line.probed_at + 90
-    assert line.ready_at() == first.started_at + calls.PROBE_SECONDS
+    assert line.ready_at() == first.started_at + calls.QUEUED_PROBE_SECONDS
+    first.started_at = line.probed_at - 90
+    assert line.ready_at() == line.probed_at + calls.PROBE_SECONDS
+
+    # When all probes run, the grid may have room for more.
+    for probe in line.probes:
+        assert probe.task is not None
+        probe.task.started_at = line.probed_at
+    assert line.ready_at() == line.probed_at + calls.PROBE_SECONDS
 
     # Probes that were cancelled will never be timed.
     for probe in line.probes:

@@ -24,9 +24,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 #: The first calls of a function are probes: each is a task of its own, and shows how long a call takes. The others wait
-#: for that. Their wait ends in another round of probes, which doubles their number, when one has run for so long.
+#: for that. Their wait ends in another round of probes, which doubles their number. This is the shortest time between rounds.
 PROBE_SECONDS = 1.0
-#: The time between rounds while no probe has started. More probes only show the pools that more machines are needed.
+#: While probes are queued, more of them only show the pools that more machines are needed. This is the time between
+#: rounds until one starts, and the time that it then gets to import its libraries.
 QUEUED_PROBE_SECONDS = 10.0
 #: From this number on, no further round is sent until a probe has started.
 MAX_QUEUED_PROBES = 64
@@ -192,18 +193,17 @@ class Line:
         if self.chunk or self.seconds is not None:
             return 0.0
 
-        has_open_probe = False
-        for call in self.probes:
-            if call.task is None or call.future.done():
-                continue
-            if call.task.started_at is not None:
-                return max(call.task.started_at, self.probed_at) + PROBE_SECONDS
-            has_open_probe = True
-
-        if not has_open_probe:
+        tasks = [call.task for call in self.probes if call.task is not None and not call.future.done()]
+        if not tasks:
             return 0.0
-        if len(self.probes) < self.min_probes:
-            return self.probed_at + PROBE_SECONDS
+
+        starts = [task.started_at for task in tasks if task.started_at is not None]
+        soonest = self.probed_at + PROBE_SECONDS
+        grid_has_room = len(self.probes) < self.min_probes or len(starts) == len(tasks)
+        if grid_has_room:
+            return soonest
+        if starts:
+            return max(soonest, min(starts) + QUEUED_PROBE_SECONDS)
         if len(self.probes) < MAX_QUEUED_PROBES:
             return self.probed_at + QUEUED_PROBE_SECONDS
         return None
