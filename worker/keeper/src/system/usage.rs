@@ -96,12 +96,28 @@ impl MemoryPeak {
 
     /// The peak of a task that has ended. The kernel's peaks of its largest process and of its cgroup miss no spike, but
     /// include files. So they count only as far as those can be subtracted.
-    pub fn final_kib(self, largest_process_kib: u64, cgroup_kib: u64) -> u64 {
+    ///
+    /// `kept_limit_kib` is the task's limit, if it has one and was not killed for exceeding it.
+    pub fn final_kib(
+        self,
+        largest_process_kib: u64,
+        cgroup_kib: u64,
+        kept_limit_kib: Option<u64>,
+    ) -> u64 {
+        let process_kib = largest_process_kib.saturating_sub(self.mapped_files_kib);
+        let is_short = self.samples < ENOUGH_SAMPLES;
+
+        // Files that were mapped between two samples show only as a peak that the limit wouldn't have allowed.
+        let was_limit_enforced = cgroup_kib > 0 || !is_short;
+        let is_above_limit = kept_limit_kib.is_some_and(|limit_kib| process_kib > limit_kib);
+        let has_mapped_files =
+            self.mapped_files_kib > MAX_PROGRAM_KIB || (is_above_limit && was_limit_enforced);
+
         let mut peak_kib = self.used_kib;
-        if self.mapped_files_kib <= MAX_PROGRAM_KIB {
-            peak_kib = peak_kib.max(largest_process_kib.saturating_sub(self.mapped_files_kib));
+        if !has_mapped_files {
+            peak_kib = peak_kib.max(process_kib);
         }
-        if self.samples < ENOUGH_SAMPLES {
+        if is_short {
             peak_kib = peak_kib.max(cgroup_kib);
         }
         peak_kib
@@ -130,7 +146,28 @@ mod tests {
                 mapped_files_kib: mapped << 10,
                 samples,
             };
-            let found = peak.final_kib(process << 10, cgroup << 10) >> 10;
+            let found = peak.final_kib(process << 10, cgroup << 10, None) >> 10;
+            assert_eq!(found, expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_peak_above_a_limit_that_was_kept_is_of_mapped_files() {
+        // In MiB, under a limit of 128: the number of samples, the kernel's two peaks, and the result.
+        let cases = [
+            ("a file mapped between samples", 50, 310, 0, 6),
+            ("a short task in a cgroup", 1, 310, 8, 8),
+            ("a short task that escaped the polling", 1, 310, 0, 306),
+            ("a spike within the limit", 50, 104, 0, 100),
+        ];
+
+        for (name, samples, process, cgroup, expected) in cases {
+            let peak = MemoryPeak {
+                used_kib: 6 << 10,
+                mapped_files_kib: 4 << 10,
+                samples,
+            };
+            let found = peak.final_kib(process << 10, cgroup << 10, Some(128 << 10)) >> 10;
             assert_eq!(found, expected, "{name}");
         }
     }

@@ -109,7 +109,10 @@ impl EndingTask {
         if account.out_of_memory {
             memory.include(account.peak_kib);
         }
-        used.max_memory_kib = memory.final_kib(used.max_memory_kib, account.peak_kib);
+        let has_kept_limit = running.memory_mib > 0 && !account.out_of_memory;
+        let kept_limit_kib = has_kept_limit.then_some(running.memory_mib.saturating_mul(1024));
+        used.max_memory_kib =
+            memory.final_kib(used.max_memory_kib, account.peak_kib, kept_limit_kib);
 
         let lost = streams.close(running.written);
         let input_read = running.input.and_then(|input| input.bytes_read());
