@@ -4,10 +4,11 @@ use e2e::{CommandLine, Grid, Options, text};
 
 use crate::{SHORT_TIMEOUT, slurm};
 
-/// Starts `srun` with the options `$1`, and waits for a line that contains `$2`.
+/// Starts `srun` with the options `$1`, and waits for a line that contains `$2`. The two streams go to two
+/// files, because Slurm's commands print no notes into a file that has both.
 const START: &str = r#"start() {
-  rm -f said; srun -p main $1 sh -c 'trap "" TERM; echo running; exec sleep 1000' > said 2>&1 &
-  until grep -qs "$2" said; do sleep 0.1; done
+  rm -f said printed; srun -p main $1 sh -c 'trap "" TERM; echo running; exec sleep 1000' > printed 2> said &
+  until grep -qs "$2" said printed; do sleep 0.1; done
 }"#;
 
 #[test]
