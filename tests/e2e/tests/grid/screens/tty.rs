@@ -3,16 +3,34 @@
 use std::{fs, path::Path};
 
 use e2e::{CommandLine, Grid, Options};
+use serde_json::json;
 use test_needs::Need;
 
 use super::Terminal;
-use crate::{SHORT_TIMEOUT, slurm};
+use crate::{
+    SHORT_TIMEOUT,
+    images::layouts::{Layout, PROGRAMS},
+    slurm,
+};
 
 const FIT: &str = "loss = 6 * 7\nprint('fitting')\nbreakpoint()\nprint('loss is', loss)\n";
 /// A shell whose prompt is `task:`.
 const SHELL: &str = "--env PS1=task: -- bash --norc";
 
-impl Terminal<'_> {
+impl<'g> Terminal<'g> {
+    /// Starts a local shell whose prompt is `$`.
+    fn open(grid: &'g Grid) -> Self {
+        fs::write(grid.file("profile"), "PS1='$ '; unset HISTFILE\n").unwrap();
+
+        let terminal = Self {
+            grid,
+            screens: String::new(),
+        };
+        terminal.tmux("new-session -d -x 100 -y 40 bash --rcfile profile");
+        terminal.press("Enter", |screen| screen.ends_with('$'));
+        terminal
+    }
+
     /// Types a line that has no single quote, and returns the screen once it ends with this text.
     fn enter(&self, line: &str, end: &str) -> String {
         self.press(&format!("'{line}' Enter"), |screen| screen.ends_with(end))
@@ -40,20 +58,36 @@ fn a_shell_and_a_debugger_run_on_the_terminal_and_end_with_it() {
     });
     grid.shell(slurm::SETUP).ok();
     fs::write(grid.file("fit.py"), FIT).unwrap();
-    fs::write(grid.file("profile"), "PS1='$ '; unset HISTFILE\n").unwrap();
 
-    let terminal = Terminal {
-        grid: &grid,
-        screens: String::new(),
-    };
-    terminal.tmux("new-session -d -x 100 -y 40 bash --rcfile profile");
-    terminal.press("Enter", |screen| screen.ends_with('$'));
-
+    let terminal = Terminal::open(&grid);
     check_debugger(&terminal);
     check_shell(&terminal);
     check_short_commands(&terminal);
     check_refusals(&terminal);
     check_lost_terminals(&terminal);
+}
+
+#[test]
+fn the_user_of_an_image_owns_the_terminal_in_a_sandbox() {
+    if !Need::Program("tmux").is_met() {
+        return;
+    }
+    let Some(grid) = Grid::start_sandboxed(Options {
+        workers: 1,
+        ..Options::default()
+    }) else {
+        return;
+    };
+    let layout = Layout::new(grid.object("tool"));
+    layout.image(&[&layout.layer(PROGRAMS)], json!({ "User": "70:80" }));
+
+    // `/dev/stderr` opens the terminal again by its name, which only its owner may do.
+    let command = r#"sh -c "id -u > /dev/tty; id -g > /dev/stderr; exit 3""#;
+    let line = format!("millgrid run -q --tty --image s3://dev/tool:v1 -- {command}; echo code $?");
+
+    let terminal = Terminal::open(&grid);
+    let screen = terminal.begin(&line, "\n$");
+    assert!(screen.ends_with("\n70\n80\ncode 3\n$"), "{screen}");
 }
 
 fn check_debugger(terminal: &Terminal<'_>) {
