@@ -212,3 +212,77 @@ fn ignores(pid: i32, signal: i32) -> bool {
 
     (1..=64).contains(&signal) && (ignored >> (signal - 1)) & 1 == 1
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    const KEY: Key = Key {
+        job: 1,
+        ordinal: 0,
+        attempt: 1,
+    };
+    const GRACE_MS: u64 = 30_000;
+
+    fn at(boot_ms: u64) -> Now {
+        Now {
+            boot_ms,
+            wall_ms: 0,
+        }
+    }
+
+    /// A table with one terminal, which was made at time 0.
+    fn table_with_terminal() -> ProcessTable {
+        let (master, slave) = UnixStream::pair().unwrap();
+        let pty = Pty {
+            master: master.into(),
+            slave: slave.into(),
+        };
+
+        let mut table = ProcessTable::new();
+        table.add_terminal(KEY, pty, GRACE_MS, at(0));
+        table
+    }
+
+    fn attach(table: &mut ProcessTable) -> io::Result<()> {
+        let (control, _agent) = UnixStream::pair()?;
+        table.attach_terminal(KEY, &Arc::new(control), |_| Ok(()))
+    }
+
+    #[test]
+    fn a_terminal_without_a_client_is_hung_up_and_takes_no_late_one() {
+        let mut table = table_with_terminal();
+        let due_ms = table.expire_terminals(at(ATTACH_TIMEOUT_MS - 1));
+        assert_eq!(due_ms, Some(ATTACH_TIMEOUT_MS));
+
+        let kill_ms = ATTACH_TIMEOUT_MS + GRACE_MS;
+        assert_eq!(table.expire_terminals(at(ATTACH_TIMEOUT_MS)), Some(kill_ms));
+
+        let refusal = attach(&mut table).unwrap_err().to_string();
+        assert!(refusal.contains("it was closed"), "{refusal}");
+
+        assert_eq!(table.expire_terminals(at(kill_ms)), None);
+        assert!(table.terminals.is_empty());
+    }
+
+    #[test]
+    fn the_terminal_of_an_ended_task_is_closed_if_no_client_comes() {
+        let mut table = table_with_terminal();
+        table.end_on_terminal(KEY, &Exit::default());
+        assert!(!table.terminals.is_empty());
+
+        assert_eq!(table.expire_terminals(at(ATTACH_TIMEOUT_MS)), None);
+        assert!(table.terminals.is_empty());
+    }
+
+    #[test]
+    fn a_terminal_with_a_client_has_no_deadline() {
+        let mut table = table_with_terminal();
+        attach(&mut table).unwrap();
+
+        assert_eq!(table.expire_terminals(at(2 * ATTACH_TIMEOUT_MS)), None);
+        assert!(table.has_terminal_in_use());
+    }
+}
