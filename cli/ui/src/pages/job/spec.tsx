@@ -135,6 +135,7 @@ function Settings({ spec, isCall }: { spec: JobSpec; isCall: boolean }) {
         ["Total time limit", time(spec.totalTimeLimit)],
         ["Grace period", time(spec.grace)],
         ["Retries", spec.atMostOnce ? "none; runs at most once" : (spec.retry?.retries ?? 0)],
+        ["Terminal", spec.terminal && "yes; its output isn't logged"],
         ["Checkpoint", spec.checkpoint?.path],
         ["Image", spec.image?.reference],
         [
