@@ -57,6 +57,9 @@ pub struct Spec {
     min_backoff: Option<f64>,
     max_backoff: Option<f64>,
     at_most_once: bool,
+    /// Whether the command runs on its submitter's terminal.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    terminal: bool,
     checkpoint: Option<Checkpoint>,
     requeue_exit: Option<u32>,
     /// Globs of the outputs that are uploaded while a task runs.
@@ -335,6 +338,7 @@ impl From<&v1::JobSpec> for Spec {
             reuse: spec.reuse,
             reuse_by_row: spec.reuse_by_row,
             at_most_once: spec.at_most_once,
+            terminal: spec.terminal.is_some(),
             checkpoint: spec.checkpoint.as_ref().map(Checkpoint::from),
             requeue_exit: some(spec.requeue_exit),
             results: output_globs(spec, |output| output.to_grid),
@@ -426,6 +430,9 @@ impl Spec {
             preferred.into_iter().map(|one| one.words.clone()).collect(),
         );
         line("limits", self.limits());
+        if self.terminal {
+            line("terminal", vec!["yes; its output isn't logged".to_owned()]);
+        }
         if self.sequential {
             line(
                 "order",

@@ -144,6 +144,9 @@ fn check_shell(terminal: &Terminal<'_>) {
     grid.millgrid(["fetch", &id, "--to", "fetched"]).ok();
     assert_eq!(grid.shell("cat $(find fetched -name kept)").stdout, "42\n");
     assert_eq!(grid.millgrid(["logs", &id]).ok().stdout, "");
+
+    let shown = grid.millgrid(["show", &id]).ok().stdout;
+    assert!(shown.contains("its output isn't logged"), "{shown}");
 }
 
 /// These commands end before their client can attach.
