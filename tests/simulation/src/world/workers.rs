@@ -263,7 +263,8 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         self.workers[worker].prefetches.insert(key);
 
         let delay_us = self.random.skewed(2_000_000);
-        let has_succeeded = !self.random.chance(30);
+        let is_unlucky = self.random.chance(30);
+        let has_succeeded = !is_unlucky || matches!(self.workload, Workload::Scripted);
         self.tell_after(delay_us, worker, Input::Prefetched { key, has_succeeded });
     }
 
