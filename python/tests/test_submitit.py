@@ -107,6 +107,20 @@ def test_a_call_knows_its_job(kind: str, client: millgrid.DevClient, tmp_path: P
     assert first.result()[0] == first.job_id != second.job_id == second.result()[0]
 
 
+def test_afternotok_is_met_by_a_cancel_and_after_failed_is_not(client: millgrid.DevClient, tmp_path: Path) -> None:
+    first = client.submit("true", hold=True)
+    executor: Any = AutoExecutor(folder=tmp_path, client=client)
+
+    executor.update_parameters(slurm_dependency=f"afternotok:{first.id}")
+    cleanup = executor.submit(add, 1)
+    executor.update_parameters(after_failed=[first.id])
+    skipped = executor.submit(add, 1)
+
+    first.cancel()
+    client.wait(cleanup.job, skipped.job, timeout=120)
+    assert (cleanup.job.state, skipped.job.state) == ("succeeded", "skipped")
+
+
 def test_parameters_mean_what_they_mean_on_slurm(client: millgrid.DevClient, tmp_path: Path) -> None:
     executor: Any = AutoExecutor(folder=tmp_path, cluster="millgrid", client=client, slurm_max_num_timeout=3)
     before = client.submit("true").id

@@ -21,6 +21,8 @@ _LABELS = ("account", "comment", "qos", "wckey")
 #: Parameters that can only be 1.
 _ONE = ("nodes", "tasks_per_node", "ntasks_per_node")
 _DEPENDENCIES = {"afterok": "after", "afterany": "after_any", "afternotok": "after_failed", "aftercorr": "after_element"}
+#: The key under which `converted` repeats the jobs of `afternotok`, which unlike `after_failed` is also met by a cancel.
+AFTERNOTOK = "afternotok"
 #: Options of other executors, which submitit passes over as well.
 _OTHERS = ("local_", "debug_")
 
@@ -97,6 +99,8 @@ def _dependencies(field: str, text: str) -> dict[str, list[int]]:
         if condition not in _DEPENDENCIES or not numbers or not all(number.isdigit() for number in numbers):
             raise refuse(field, f"`{one}` can't be meant", "write `afterok:41:42`, afterany, afternotok or aftercorr")
         found.setdefault(_DEPENDENCIES[condition], []).extend(map(int, numbers))
+    if "after_failed" in found:
+        found[AFTERNOTOK] = found["after_failed"]
     return found
 
 

@@ -34,6 +34,8 @@ REVISION_RULES = 10
 TASK_INPUTS_RULES = 10
 #: The version under which all coordinators list checkpoints.
 CHECKPOINT_RULES = 11
+#: The version in which a job can wait for any end of another but success.
+UNSUCCESSFUL_RULES = 11
 #: The variable that marks a job of calls. `_calls/sizes.py` describes its value.
 CALLS_VARIABLE = "MILLGRID_CALLS"
 

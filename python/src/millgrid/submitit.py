@@ -28,9 +28,9 @@ from ._errors import CallFailed, RemoteError, RemoteTraceback, ResultLost
 from ._grammar import refuse
 from ._jobs import Job
 from ._spec import add_rows
-from ._submitit import converted, marked, separated
+from ._submitit import AFTERNOTOK, converted, marked, separated
 from ._views import Task
-from ._wire import jobs
+from ._wire import UNSUCCESSFUL_RULES, jobs
 
 if TYPE_CHECKING:
     from ._client import Client
@@ -266,6 +266,7 @@ class MillgridExecutor(core.Executor):
         super().__init__(folder)
         self.max_num_timeout = max_num_timeout
         self._client = client or _default.client()
+        self._afternotok: list[int] = []
         if python is not None:
             self.parameters["python"] = python
 
@@ -280,11 +281,23 @@ class MillgridExecutor(core.Executor):
 
     def _internal_update_parameters(self, **kwargs: Any) -> None:
         options = converted(kwargs)
+        afternotok = options.pop(AFTERNOTOK, [])
         if "labels" in options:
             options["labels"] = {**self.parameters.get("labels", {}), **options["labels"]}
         asked = {**self.parameters, **options}
         payload.check(self._client, cast(CallOptions, asked))  # Wrong ones are told at once, and change nothing.
         self.parameters = asked
+        if "after_failed" in options:
+            self._afternotok = afternotok
+
+    def _widen_afternotok(self, spec: jobs.JobSpec) -> None:
+        """Lets a cancel meet `afternotok`, as in Slurm. On an older grid only a failure does."""
+        if not self._afternotok or not self._client._grid.follows(UNSUCCESSFUL_RULES):
+            return
+
+        for dependency in spec.after:
+            if dependency.condition == jobs.DEPENDENCY_CONDITION_FAILURE and dependency.job_id in self._afternotok:
+                dependency.condition = jobs.DEPENDENCY_CONDITION_UNSUCCESSFUL
 
     def _internal_process_submissions(
         self, delayed_submissions: Sequence[utils.DelayedSubmission]
@@ -300,6 +313,7 @@ class MillgridExecutor(core.Executor):
         if resumable:
             options = {"name": name, **_tried_again(options, self.max_num_timeout)}
         spec = payload.make_spec(client, marked(function), cast(CallOptions, options), alone=True)
+        self._widen_afternotok(spec)
         spec.env["SUBMITIT_EXECUTOR"] = "millgrid"
         if many := len(calls) > 1:
             spec.env["MILLGRID_SUBMITIT_ARRAY"] = "{job}"
