@@ -57,6 +57,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         Ok(given) => given,
         Err(failure) => return Ok(bad_option(&failure)),
     };
+    let command = script_command(&given.words);
     let script = script::read(&mut given)?;
     let (mut given, unread_lines) = match with_defaults(given, &script) {
         Ok(merged) => merged,
@@ -65,10 +66,13 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
 
     let manner = Manner::take(&mut given);
     let is_unreadable = exit_codes::has_unreadable_value(&given);
-    let asked = match BatchRequest::new(&mut given, &script.name, Streams::Files) {
+    let mut asked = match BatchRequest::new(&mut given, &script.name, Streams::Files) {
         Err(failure) if is_unreadable => return Ok(bad_option(&failure)),
         asked => asked?,
     };
+    if let Some(command) = command {
+        asked.record_command(&command);
+    }
 
     // The grid's nodes start together in any case.
     given.pass("wait-all-nodes");
@@ -81,6 +85,18 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         return test("sbatch", built, context).await;
     }
     submit(built, &manner, context).await
+}
+
+/// The script's path and arguments as Slurm shows them: the path is absolute unless it starts with a dot.
+fn script_command(words: &[String]) -> Option<String> {
+    let mut words = words.to_vec();
+    let path = words.first_mut()?;
+
+    if !path.starts_with('.') {
+        let absolute = std::env::current_dir().ok()?.join(path.as_str());
+        *path = absolute.to_string_lossy().into_owned();
+    }
+    Some(words.join(" "))
 }
 
 fn bad_option(failure: &Failure) -> u8 {
@@ -190,10 +206,15 @@ fn exit_code(job: &Job) -> u8 {
 
 /// Builds the job, with the files that are uploaded with it.
 pub async fn build(
-    asked: BatchRequest,
+    mut asked: BatchRequest,
     script: Script,
     context: &Context,
 ) -> Result<PreparedJob, Failure> {
+    let is_of_srun = asked.setup.kind != ScriptKind::Batch;
+    if is_of_srun && let Some(program) = script.arguments.first() {
+        asked.record_command(program);
+    }
+
     let environment = environment_file(&asked)?;
     let mut options = asked.options;
 

@@ -35,9 +35,11 @@ pub const QOS: &str = "normal";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Column {
     Account,
+    AccountedExitCode,
     ArrayJob,
     ArrayTask,
     BatchHost,
+    Command,
     Comment,
     Cpus,
     CpusPerProcess,
@@ -113,6 +115,7 @@ impl Field for Column {
         matches!(
             self,
             Self::Account
+                | Self::Command
                 | Self::Comment
                 | Self::ExcludedNodes
                 | Self::Features
@@ -186,9 +189,11 @@ impl Presenter {
 
         match column {
             Column::Account => label("account"),
+            Column::AccountedExitCode => accounted_exit_code(line),
             Column::ArrayJob => job.id.to_string(),
             Column::ArrayTask => array_task(line),
             Column::BatchHost => line.workers().first().map_or("n/a", |name| name).to_owned(),
+            Column::Command => variable(wrapper::COMMAND, "(null)"),
             Column::Comment => label("comment"),
             Column::Cpus => total_cpus(line).to_string(),
             Column::CpusPerProcess => variable("SLURM_CPUS_PER_TASK", "1"),
@@ -497,6 +502,15 @@ fn dependency_text(dependency: &Dependency) -> String {
 fn exit_code(line: &Line) -> String {
     let (code, signal) = line.exit();
     format!("{code}:{signal}")
+}
+
+/// The exit code on a job's line in the accounts, which Slurm writes before the script of a stopped job has ended.
+fn accounted_exit_code(line: &Line) -> String {
+    if [state::CANCELLED, state::TIMEOUT].contains(&line.state()) {
+        "0:0".to_owned()
+    } else {
+        exit_code(line)
+    }
 }
 
 /// The status that `wait(2)` gives.

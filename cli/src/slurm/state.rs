@@ -23,12 +23,14 @@ pub const PENDING: State = state("PENDING", "PD", "None");
 /// The job is on its worker, staging inputs or running.
 pub const RUNNING: State = state("RUNNING", "R", "None");
 const COMPLETED: State = state("COMPLETED", "CD", "None");
-const CANCELLED: State = state("CANCELLED", "CA", "None");
+/// A user has stopped the job.
+pub const CANCELLED: State = state("CANCELLED", "CA", "None");
 const SKIPPED: State = state("CANCELLED", "CA", "DependencyNeverSatisfied");
 const FAILED: State = state("FAILED", "F", "NonZeroExitCode");
 const KILLED: State = state("FAILED", "F", "RaisedSignal");
 const NOT_LAUNCHED: State = state("FAILED", "F", "JobLaunchFailure");
-const TIMEOUT: State = state("TIMEOUT", "TO", "TimeLimit");
+/// The job was stopped at its time limit.
+pub const TIMEOUT: State = state("TIMEOUT", "TO", "TimeLimit");
 const OUT_OF_MEMORY: State = state("OUT_OF_MEMORY", "OOM", "OutOfMemory");
 const NODE_FAIL: State = state("NODE_FAIL", "NF", "NodeDown");
 const PREEMPTED: State = state("PREEMPTED", "PR", "None");

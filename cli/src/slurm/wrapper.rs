@@ -57,6 +57,8 @@ pub struct ScriptSetup {
 
 /// The variable in which a job records its directory for `scontrol` and `squeue`.
 pub const WORK_DIR: &str = "SLURM_JOB_WORK_DIR";
+/// The variable that records the script's path and arguments, or the program of `srun`.
+pub const COMMAND: &str = "SLURM_JOB_COMMAND";
 /// The variable that records [`ScriptSetup::output`].
 pub const STDOUT: &str = "SLURM_JOB_STDOUT";
 /// The variable that records [`ScriptSetup::error`].
@@ -71,12 +73,13 @@ pub const REQUEUE_CODE: u32 = 219;
 /// hit the wrapper too, and lose the request.
 const REQUEUE_GRACE_SECONDS: u32 = 20;
 
-/// Sets the variables that only the worker knows.
+/// Sets the variables that only the worker knows, and the user's name, which a job also has with `--export=NONE`.
 const WORKER_VARIABLES: &str = r#"SLURM_JOB_NODELIST=${MILLGRID_NODE_ADDRESSES:-$(uname -n)}
 SLURMD_NODENAME=${SLURM_JOB_NODELIST%%,*} SLURM_NODELIST=$SLURM_JOB_NODELIST SLURM_TASK_PID=$$
 slurm_host=$SLURMD_NODENAME; [ -n "$MILLGRID_NODES" ] || slurm_host=${slurm_host%%.*}
 SLURM_TOPOLOGY_ADDR=$SLURMD_NODENAME SLURM_JOB_UID=$(id -u 2>/dev/null) SLURM_JOB_GID=$(id -g 2>/dev/null)
 export SLURMD_NODENAME SLURM_JOB_NODELIST SLURM_NODELIST SLURM_TASK_PID SLURM_TOPOLOGY_ADDR SLURM_JOB_UID SLURM_JOB_GID
+export USER="${USER:-$SLURM_JOB_USER}" LOGNAME="${LOGNAME:-${USER:-$SLURM_JOB_USER}}"
 [ "${MILLGRID_ATTEMPT:-1}" = 1 ] || export SLURM_RESTART_COUNT=$((MILLGRID_ATTEMPT - 1))"#;
 
 /// Sets the variables that only a batch script has.

@@ -136,7 +136,7 @@ const FIELDS: &[Definition] = &[
     ("ElapsedRaw", 10, ElapsedSeconds, ElapsedSeconds),
     ("Eligible", 19, Eligible, Start),
     ("End", 19, End, End),
-    ("ExitCode", 8, ExitCode, ExitCode),
+    ("ExitCode", 8, AccountedExitCode, ExitCode),
     ("Flags", 19, Flags, EMPTY),
     ("GID", 6, GroupId, EMPTY),
     ("Group", 9, Group, EMPTY),

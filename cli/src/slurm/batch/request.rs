@@ -16,8 +16,11 @@ use super::super::{
     environment::Export,
     limits::Limits,
     step,
-    wrapper::{REQUEUE_CODE, STDERR, STDIN, STDOUT, ScriptKind, ScriptSetup, WORK_DIR},
+    wrapper::{COMMAND, REQUEUE_CODE, STDERR, STDIN, STDOUT, ScriptKind, ScriptSetup, WORK_DIR},
 };
+
+/// The length to which a job's command is cut in listings.
+const MAX_COMMAND_CHARS: usize = 1024;
 
 /// Options that a job can read back from a variable.
 const ECHOED_OPTIONS: [(&str, &str); 15] = [
@@ -77,6 +80,14 @@ impl BatchRequest {
     pub fn invalid_option(mut given: ParsedArgs) -> Option<&'static str> {
         let request = Self::take(&mut given, "", Streams::Files, "", String::new());
         request.err().map(|error| error.option)
+    }
+
+    /// Notes the text that `squeue` and `scontrol` show as the job's command.
+    pub fn record_command(&mut self, command: &str) {
+        let shown: String = command.chars().take(MAX_COMMAND_CHARS).collect();
+        let value = template::literal(&shown).into_owned();
+        let variable = Variable::Given(COMMAND.to_owned(), value);
+        self.options.env.push(variable);
     }
 
     fn take(

@@ -82,7 +82,7 @@ const JOB_FIELDS: &[Definition] = &[
     ("BurstBufferState", None, "BURST_BUFFER_STATE", Fixed("(null)")),
     ("Cluster", None, "CLUSTER", Fixed(CLUSTER)),
     ("ClusterFeature", None, "CLUSTER_FEATURES", Fixed("(null)")),
-    ("Command", Some('o'), "COMMAND", Fixed("(null)")),
+    ("Command", Some('o'), "COMMAND", Command),
     ("Comment", Some('k'), "COMMENT", Comment),
     ("Contiguous", Some('O'), "CONTIGUOUS", Fixed("0")),
     ("Container", None, "CONTAINER", Fixed("(null)")),

@@ -172,7 +172,7 @@ impl JobRecord<'_> {
 
     fn files(&self) -> Vec<String> {
         let mut lines = vec![
-            "Command=(null)".to_owned(),
+            format!("Command={}", self.get(Column::Command)),
             format!("WorkDir={}", self.get(Column::WorkDir)),
         ];
         if self.line.job.labels.contains_key("comment") {
