@@ -29,7 +29,8 @@ pub struct Account {
 }
 
 impl Account {
-    /// The job's user, or else the image's, or else root or the user to whom its script changes. `None`: the task keeps the number that it has on the machine.
+    /// The job's user, or else the image's, or else root or the user to whom its script changes. `None`: the task keeps the
+    /// number that it has on the machine.
     pub fn choose(
         tree: &Path,
         config: &Config,
@@ -137,7 +138,10 @@ fn restart_line(tree: &Path, config: &Config, program: &str) -> Option<String> {
         .filter_map(|directory| read(tree, &Path::new(directory).join(program), SCRIPT_BYTES));
 
     let script = found.next()?;
-    let line = script.lines().find(|line| is_restart(line))?;
+    let line = script
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'))
+        .find(|line| is_restart(line))?;
     Some(line.to_owned())
 }
 
@@ -197,6 +201,8 @@ mod tests {
             (r#"exec setpriv --reuid=70 --regid=71 "$0""#, postgres(71)),
             (r#"exec runuser -u postgres -- "$0""#, postgres(71)),
             (r#"exec chroot --userspec=postgres / "$0""#, postgres(71)),
+            ("  # gosu restarts $0\nexec gosu postgres $0", postgres(71)),
+            ("# exec gosu postgres $0", Some(("root", 0, 0))),
             (r#"exec gosu "$name" "$0" postgres"#, None),
             (r#"exec gosu absent "$0""#, None),
             (r#"exec gosu root "$0""#, None),
