@@ -105,8 +105,8 @@ fn describe(log: &str, selector: &str) -> Option<String> {
         (true, true) => format!("{no_directory}, and couldn't {no_output_file}"),
     };
     Some(format!(
-        "the script couldn't {finding}; to use your files on a shared file system, ask the worker's administrator to set \
-         `task_accounts` and `sandbox_writable`"
+        "the script couldn't {finding}; check that the path is on a shared file system, and that the worker's \
+         administrator has set `task_accounts` and `sandbox_writable`"
     ))
 }
 
