@@ -37,6 +37,7 @@ fn tasks_run_under_their_owners_accounts() {
         check_home_is_writable(&lab);
         check_other_home_is_closed(&lab);
         check_staging(&grid, &lab);
+        check_private_checkpoint_is_restored(&lab);
         check_metadata_is_closed(&lab);
         check_login_survives_cancel(&grid, &lab);
         check_fallback_is_reported(&lab);
@@ -46,14 +47,14 @@ fn tasks_run_under_their_owners_accounts() {
 }
 
 fn check_home_is_writable(lab: &Lab<'_>) {
-    let script = "sbatch --wait --quiet --wrap 'echo 42 > result.txt; id -un; id -G'
-        cat result.txt slurm-*.out; stat -c %U:%G result.txt";
+    let script = "umask 077; sbatch --wait --quiet --wrap 'echo 42 > result.txt; id -un; id -G'
+        cat result.txt slurm-*.out; stat -c %U:%G:%a result.txt slurm-*.out";
     let output = lab.run("ann", script).ok();
 
     let lines: Vec<&str> = output.stdout.lines().collect();
     assert_eq!(lines[..2], ["42", "ann"], "{output:?}");
     assert!(lines[2].starts_with("1999000010 1999000011 "), "{output:?}");
-    assert_eq!(lines[3], "ann:lab");
+    assert_eq!(lines[3..], ["ann:lab:600"; 2], "{output:?}");
     assert!(!output.stderr.contains("task_accounts"), "{output:?}");
 }
 
@@ -77,6 +78,14 @@ fn check_staging(grid: &Test, lab: &Lab<'_>) {
 
     let expected = format!("one\nbob {}\n", lab.home("bob"));
     assert_eq!(grid.get("out/copy"), Some(expected));
+}
+
+fn check_private_checkpoint_is_restored(lab: &Lab<'_>) {
+    let script = "millgrid run --checkpoint saved --requeue-exit 85 -- sh -ec 'umask 077
+        if [ $MILLGRID_ATTEMPT = 1 ]; then mkdir -p saved; echo one > saved/steps; exit 85; fi
+        echo two >> saved/steps; cat saved/steps'";
+
+    assert_eq!(lab.run("ann", script).ok().stdout, "one\ntwo\n");
 }
 
 fn check_metadata_is_closed(lab: &Lab<'_>) {
