@@ -375,7 +375,7 @@ impl Fetch<'_> {
             return Err(self.failure_of_missing(fetched.missing.len() as u64, first));
         }
         if self.selection.listing == Listing::Checkpoints && downloaded.objects.is_empty() {
-            let hint = "a checkpoint is kept from the first save until its task succeeds, or its job is removed or archived";
+            let hint = "a checkpoint is kept from the first save until its task succeeds, a retry discards it, or its job is removed or archived";
             return Err(Failure::not_found(format!("job {id} has no such checkpoint")).hint(hint));
         }
 

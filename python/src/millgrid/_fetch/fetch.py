@@ -38,7 +38,10 @@ def fetch(files: JobFiles, to: str | os.PathLike[str], *, replace: bool, strict:
     if fetched.missing:
         raise _not_found(files, fetched, replace=replace)
     if files.selection.checkpoint and not fetched.listed:
-        hint = "a checkpoint is kept from the first save until its task succeeds, or its job is removed or archived"
+        hint = (
+            "a checkpoint is kept from the first save until its task succeeds, a retry discards it, "
+            "or its job is removed or archived"
+        )
         raise NotFound(f"job {files.job.id} has no such checkpoint", hint=hint, reason="NOT_FOUND")
     if strict:
         _check_complete(files.job.id, fetched, left_out)

@@ -5,11 +5,13 @@
 use std::collections::BTreeMap;
 
 use proto::{
-    internal::{FindResultsRequest, ResultPlace, call_request},
+    internal::{FindResultsRequest, ResultPlace, call_request, call_response},
     ranges,
-    v1::{IndexRange, ListCheckpointsRequest, ListCheckpointsResponse, SavedCheckpoint},
+    v1::{
+        GetJobRequest, IndexRange, ListCheckpointsRequest, ListCheckpointsResponse, SavedCheckpoint,
+    },
 };
-use tonic::{Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status};
 
 use super::{URL_LIFETIME, store_error};
 use crate::{
@@ -52,11 +54,14 @@ impl Frontend {
             .await
             .map_err(store_error)?;
 
+        let discarded = self.discarded_attempts(&extensions, asked.job_id).await?;
+        let saves = last_saves(objects, &task, &place, &asked.ranges, &discarded);
+
         let mut page = ListCheckpointsResponse {
             checkpoints: Vec::new(),
             next_page_token: next.unwrap_or_default(),
         };
-        for (index, (attempt, object)) in last_saves(objects, &task, &place, &asked.ranges) {
+        for (index, (attempt, object)) in saves {
             let key = format!("{folder}{}", object.name);
             let signed = bucket.presign_download(&key, URL_LIFETIME).await;
             page.checkpoints.push(SavedCheckpoint {
@@ -75,6 +80,24 @@ impl Frontend {
         let bytes = page.encoded_len();
         weighed(&extensions, page, bytes)
     }
+
+    /// By ordinal, the last attempt whose saves a retry has discarded. They stay on S3 until the task saves again.
+    async fn discarded_attempts(
+        &self,
+        extensions: &Extensions,
+        job_id: u64,
+    ) -> Result<BTreeMap<u32, u32>, Status> {
+        let get = call_request::Request::GetJob(GetJobRequest {
+            job_id,
+            last: false,
+        });
+        let call_response::Response::Job(job) = self.unary(extensions, get).await? else {
+            return Err(status::internal("an answer of another kind"));
+        };
+
+        let spec = job.spec.unwrap_or_default();
+        Ok(spec.discarded_checkpoints)
+    }
 }
 
 /// `ORDINAL/` if one task is selected, so that the others aren't listed. Otherwise nothing.
@@ -88,12 +111,14 @@ fn prefix_of_only_task(place: &ResultPlace, selection: &[IndexRange]) -> String 
         .unwrap_or_default()
 }
 
-/// The attempt and the object of each selected task's last save, by index. S3 lists a task's saves oldest first.
+/// The attempt and the object of each selected task's last save, by index, unless it was discarded. S3 lists a task's
+/// saves oldest first.
 fn last_saves(
     objects: Vec<ListedObject>,
     task: &str,
     place: &ResultPlace,
     selection: &[IndexRange],
+    discarded: &BTreeMap<u32, u32>,
 ) -> BTreeMap<u64, (u32, ListedObject)> {
     let is_selected = |index: &u64| {
         let mut ranges = selection.iter();
@@ -102,7 +127,8 @@ fn last_saves(
     let save = |object: ListedObject| {
         let (ordinal, attempt) = parse_name(&format!("{task}{}", object.name))?;
         let index = ranges::index_of(&place.task_ranges, ordinal).filter(is_selected)?;
-        Some((index, (attempt, object)))
+        let is_kept = discarded.get(&ordinal).is_none_or(|last| attempt > *last);
+        is_kept.then_some((index, (attempt, object)))
     };
 
     let mut saves = BTreeMap::new();
@@ -134,12 +160,12 @@ mod tests {
             "2/0000000001-000000000000001.tar",
             "notes.tar",
         ];
-        let objects = names.map(|name| ListedObject {
+        let object = |name: &str| ListedObject {
             name: name.to_owned(),
             size: 1,
             tag: String::new(),
             written: SystemTime::UNIX_EPOCH,
-        });
+        };
         let place = ResultPlace {
             task_ranges: vec![IndexRange {
                 first: 10,
@@ -149,9 +175,13 @@ mod tests {
             ..ResultPlace::default()
         };
 
-        let saves = last_saves(objects.into(), "", &place, &[]);
+        let objects = || Vec::from(names.map(object));
+        let found = |discarded: BTreeMap<u32, u32>| {
+            let saves = last_saves(objects(), "", &place, &[], &discarded);
+            Vec::from_iter(saves.iter().map(|(index, save)| (*index, save.0)))
+        };
 
-        let found = Vec::from_iter(saves.iter().map(|(index, save)| (*index, save.0)));
-        assert_eq!(found, [(10, 2), (20, 1)]);
+        assert_eq!(found(BTreeMap::new()), [(10, 2), (20, 1)]);
+        assert_eq!(found(BTreeMap::from([(0, 1), (1, 1)])), [(10, 2)]);
     }
 }

@@ -11,7 +11,8 @@ fn an_unchanged_input_is_labelled_and_the_other_files_are_kept() {
 
     let submitted = shell(
         "echo base > base.pt
-         millgrid submit --wait --in base.pt --out '*.pt' -- sh -c 'mkdir run; echo tuned > run/model.pt; touch new.pt'",
+         millgrid submit --wait --in base.pt --out '*.pt' --checkpoint ./ckpt/ -- \
+             sh -c 'mkdir run; echo tuned > run/model.pt; touch new.pt ckpt/step'",
     );
     let submitted = submitted.ok();
     let id = submitted.id();
@@ -98,6 +99,30 @@ fn new_code_resumes_the_old_checkpoint_and_says_so_unless_that_is_discarded() {
     let shown = shell(&format!("millgrid show {id} {id}.1")).ok().stdout;
     assert!(shown.contains("task 1 resumed any checkpoint"), "{shown}");
     assert!(shown.contains(remark), "{shown}");
+}
+
+#[test]
+fn a_discarded_checkpoint_is_not_fetched() {
+    let grid = Grid::shared();
+    let shell = shell_of(&grid, "discarded-ann");
+
+    let submitted = shell(
+        "millgrid submit --wait --array 5-6 --checkpoint ckpt -- \
+             sh -c '[ $MILLGRID_ATTEMPT = 1 ] && echo ruined > ckpt/weights; exit 1'",
+    );
+    let id = submitted.exits(1).id();
+
+    // The second attempt saves nothing, so the first one's save stays on S3.
+    shell(&format!(
+        "millgrid retry {id}.6 --discard-checkpoint --wait"
+    ))
+    .exits(1);
+    shell(&format!("millgrid fetch {id}.6 --checkpoint --to none")).exits(3);
+
+    let fetched = shell(&format!(
+        "millgrid fetch {id} --checkpoint --to saved >&2; find saved -name weights"
+    ));
+    assert_eq!(fetched.ok().stdout, "saved/5/ckpt/weights\n");
 }
 
 #[test]
