@@ -145,7 +145,7 @@ def time_limit(field: str, value: str | datetime.timedelta) -> Duration:
 
 def array(field: str, value: str | int | range) -> tuple[list[jobs.IndexRange], int]:
     """Reads `A-B[:STEP],...[%N]`, a number of tasks, or a range; returns the indexes, and N or 0."""
-    if isinstance(value, bool):
+    if isinstance(value, bool) or not isinstance(value, (str, int, range)):
         raise refuse(field, f"{value!r} is no array", "write e.g. `0-999%50`, 1000 or range(1000)")
     if isinstance(value, int):
         value = range(value)
