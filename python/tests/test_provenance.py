@@ -36,6 +36,9 @@ def test_results_name_their_inputs_and_checkpoint(
     assert "task 0 will resume" in caplog.text
     assert f"old copy of `{tmp_path / 'base.pt'}`" in caplog.text
 
+    with pytest.raises(millgrid.InvalidArgument, match="indexes"):
+        job.retry([1])  # type: ignore[arg-type]
+
     job.retry(1, discard_checkpoint=True).wait(60)
     assert "task 1 will resume" not in caplog.text
     found = {(one.index, one.path): (one.size, one.unchanged_input) for one in job.outputs()}
@@ -45,7 +48,7 @@ def test_results_name_their_inputs_and_checkpoint(
         (1, "base.pt"): (4, True),
         (1, "steps"): (2, False),
     }
-    assert "tasks 0, 1 published an unchanged input, `base.pt`; task 0 also wrote `ckpt/steps`, `lost`" in caplog.text
+    assert "tasks 0, 1 published an unchanged input, `base.pt`; task 0 also wrote `lost`, which" in caplog.text
 
     resumed, discarded = job.provenance().values()
     assert (resumed.resumed_attempt, resumed.resumed_other_revision) == (1, 0)

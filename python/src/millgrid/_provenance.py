@@ -6,6 +6,7 @@ import itertools
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import PurePosixPath
 
 from ._errors import MillgridError
 from ._grid import Grid
@@ -89,7 +90,7 @@ def warnings(grid: Grid, job: jobs.Job, revision: int | None = None) -> list[str
             if time.monotonic() > deadline:
                 break
         # The runner of a call is an input too, and `*` matches it.
-        unchanged = [] if CALLS_VARIABLE in spec.env else _unchanged_inputs(grid, job.id, revision, tasks)
+        unchanged = [] if CALLS_VARIABLE in spec.env else _unchanged_inputs(grid, job, revision, tasks)
     except MillgridError:  # That is no reason to withhold the results.
         unchanged = []
     return [*map(Kind.UNCHANGED_INPUT.tag, unchanged), *map(Kind.MIXED_INPUTS.tag, mixed_inputs(tasks))]
@@ -156,7 +157,7 @@ def _of_task(task: results.PublishingTask, page: results.ListResultsResponse) ->
     )
 
 
-def _unchanged_inputs(grid: Grid, job_id: int, revision: int | None, tasks: Mapping[int, Provenance]) -> list[str]:
+def _unchanged_inputs(grid: Grid, job: jobs.Job, revision: int | None, tasks: Mapping[int, Provenance]) -> list[str]:
     """The sentence about the tasks that have published an unchanged input, with the other files of the first."""
     indexes = sorted(index for index, provenance in tasks.items() if provenance.unchanged_input_count)
     if not indexes:
@@ -164,13 +165,20 @@ def _unchanged_inputs(grid: Grid, job_id: int, revision: int | None, tasks: Mapp
     first = indexes[0]
     ranges = [jobs.IndexRange(first=first, last=first, step=1)]
 
-    request = results.ListResultsRequest(job_id=job_id, ranges=ranges, revision=revision)
+    request = results.ListResultsRequest(job_id=job.id, ranges=ranges, revision=revision)
     published = grid.call(LIST_RESULTS, request).files
     sentence = f"{named_tasks(indexes)} published an unchanged input"
     sentence += next((f", `{one_line(file.path)}`" for file in published if file.unchanged_input), "")
 
-    pages = grid.pages(LIST_RESULTS, results.ListResultsRequest(job_id=job_id, ranges=ranges, failed=True))
+    pages = grid.pages(LIST_RESULTS, results.ListResultsRequest(job_id=job.id, ranges=ranges, failed=True))
     if kept := [file.path for page in pages for file in page.files if file.attempt == tasks[first].attempt]:
-        sentence += f"; task {first} also wrote {named_files(kept)}, which no output matches"
+        sentence += f"; task {first} also wrote {_named_other_files(job.spec, kept)}, which no output matches"
         sentence += "; get such files within a day with `job.fetch(to, failed=True)`"
     return [sentence]
+
+
+def _named_other_files(spec: jobs.JobSpec, paths: Sequence[str]) -> str:
+    """Names the kept files outside the checkpoint. If there are none, the task's work may be in there alone."""
+    if spec.HasField("checkpoint"):
+        paths = [path for path in paths if not PurePosixPath(path).is_relative_to(spec.checkpoint.path)]
+    return named_files(paths) if paths else "its checkpoint"

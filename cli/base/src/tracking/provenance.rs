@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    path::Path,
     time::{Duration, Instant},
 };
 
@@ -95,7 +96,7 @@ async fn warnings_of_revision(
         return Vec::new();
     }
 
-    let found = timeout(TIMEOUT, find_warnings(job.id, revision, grid)).await;
+    let found = timeout(TIMEOUT, find_warnings(job, revision, grid)).await;
     found.unwrap_or_default()
 }
 
@@ -162,9 +163,9 @@ fn has_inputs_and_outputs(spec: &JobSpec) -> bool {
     has_inputs && !spec.outputs.is_empty()
 }
 
-async fn find_warnings(job_id: u64, revision: Option<u32>, grid: &client::Grid) -> Vec<String> {
+async fn find_warnings(job: &Job, revision: Option<u32>, grid: &client::Grid) -> Vec<String> {
     let request = ListResultsRequest {
-        job_id,
+        job_id: job.id,
         revision,
         ..ListResultsRequest::default()
     };
@@ -172,7 +173,7 @@ async fn find_warnings(job_id: u64, revision: Option<u32>, grid: &client::Grid) 
     let goes_on = move |pages: usize| pages < MAX_PAGES && start.elapsed() < PAGING_TIME;
     let tasks = list(grid, request, goes_on).await.unwrap_or_default();
 
-    let mut warnings = Vec::from_iter(unchanged_inputs(job_id, revision, &tasks, grid).await);
+    let mut warnings = Vec::from_iter(unchanged_inputs(job, revision, &tasks, grid).await);
     for sentence in mixed_inputs(&tasks) {
         warnings.push(warning::MIXED_INPUTS.tag(sentence));
     }
@@ -181,11 +182,12 @@ async fn find_warnings(job_id: u64, revision: Option<u32>, grid: &client::Grid) 
 
 /// The sentence about the tasks that have published an unchanged input, with the other files of the first.
 async fn unchanged_inputs(
-    job_id: u64,
+    job: &Job,
     revision: Option<u32>,
     tasks: &BTreeMap<u64, Provenance>,
     grid: &client::Grid,
 ) -> Option<String> {
+    let job_id = job.id;
     let mut indexes = Vec::new();
     for (index, provenance) in tasks {
         if provenance.unchanged_input_count > 0 {
@@ -204,10 +206,26 @@ async fn unchanged_inputs(
         sentence += &format!(
             "; task {first} also wrote {}, which no output matches; get such files within a day with \
              `millgrid job fetch {job_id} --failed --to other-{job_id}`",
-            terminal::one_line(&named_files(&paths))
+            terminal::one_line(&named_other_files(job, paths))
         );
     }
     Some(warning::UNCHANGED_INPUT.tag(sentence))
+}
+
+/// Names the kept files outside the checkpoint. If there are none, the task's work may be in the checkpoint alone.
+fn named_other_files(job: &Job, mut paths: Vec<String>) -> String {
+    let spec = job.spec.as_deref();
+    if let Some(checkpoint) = spec.and_then(|spec| spec.checkpoint.as_ref()) {
+        // The common start makes `./ckpt/` and `ckpt` compare as equal.
+        let here = Path::new(".");
+        let directory = here.join(&checkpoint.path);
+        paths.retain(|path| !here.join(path).starts_with(&directory));
+    }
+
+    if paths.is_empty() {
+        return "its checkpoint".to_owned();
+    }
+    named_files(&paths)
 }
 
 async fn first_unchanged_input(
