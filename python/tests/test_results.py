@@ -169,6 +169,36 @@ def test_both_clients_show_retried_values_keep_edits_and_warn_alike(
     assert found["2/ckpt/latest"] == "9\n"
 
 
+@pytest.mark.parametrize(
+    ("name", "before", "after"),
+    [
+        ("run.sh", "exit 1\n", "\ufeffecho new\r\n"),
+        ("my run.py", "raise SystemExit(1)\n", f"#!{sys.executable} -u\nimport beside\n"),
+    ],
+    ids=["shell", "python"],
+)
+def test_a_retry_replaces_a_script_that_the_command_line_took_from_the_project(
+    client: millgrid.DevClient, tmp_path: Path, name: str, before: str, after: str
+) -> None:
+    project = tmp_path / "project"
+    project.mkdir()
+    (project / "beside.py").write_text("print('new')")
+    (project / name).write_text(before)
+    command = [client.grid.program, "submit", "--ship", ".", name]
+    environment = client.grid.environment() | {"HOME": str(tmp_path)}
+    printed = subprocess.run(command, check=True, cwd=project, env=environment, capture_output=True).stdout
+    job = client.job(int(printed)).wait(60)
+
+    (project / name).unlink()
+    with pytest.raises(millgrid.InvalidArgument, match="can't read the script"):
+        job.retry(ship=project)
+
+    (project / name).write_bytes(after.encode())
+    job.retry(ship=project)
+    assert job.wait(60).state == "succeeded"
+    assert "".join(job.logs(stream="stdout")) == "new\n"
+
+
 def test_a_running_dependent_refuses_the_whole_retry(client: millgrid.DevClient) -> None:
     source = client.submit(["true"]).wait(60)
     dependent = client.submit(["sh", "-c", "echo started; sleep 600"], after=source)

@@ -15,6 +15,7 @@ from .._sweeps import BUILT_IN
 from .._text import one_line
 from .._warnings import Kind
 from .._wire import CALLS_VARIABLE, jobs
+from . import script
 from .stale import DISCARD_RULES
 
 if TYPE_CHECKING:
@@ -79,7 +80,9 @@ def _add_project(changed: jobs.JobChange, client: Client, old: jobs.JobSpec, shi
         elif is_environment or local.exists():
             kept.append(f"`{one_line(path)}`")
     changed.files.extend(new.files)
-    if old.script:
+    if new_script := script.from_project(old, Path(ship).expanduser()):
+        changed.script = new_script
+    elif old.script:
         kept.append("the job's script")
     if is_call:
         kept.append("functions from your main script or notebook")
