@@ -112,9 +112,11 @@ impl Overrides {
             if columns.contains(name)
                 && let Some(former_value) = former_value
             {
-                let used = template::placeholders(former_value);
-                rows.placeholders
-                    .extend(used.into_iter().map(str::to_owned));
+                for used in template::placeholders(former_value) {
+                    if rows.placeholders.iter().all(|known| known != used) {
+                        rows.placeholders.push(used.to_owned());
+                    }
+                }
                 spec.env.insert(variable.clone(), former_value.clone());
             }
         }

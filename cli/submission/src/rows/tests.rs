@@ -123,6 +123,25 @@ fn refused(
 }
 
 #[test]
+fn unused_columns_are_declared_unless_the_table_is_wide() {
+    let declared = |count: usize| {
+        let header = Vec::from_iter((0..count).map(|number| format!("c{number}"))).join(",");
+        let row = vec!["1"; count].join(",");
+        let file = file_with(&format!("{header}\n{row}\n"));
+        let spec = JobSpec {
+            command: vec!["{c0}".to_owned()],
+            ..JobSpec::default()
+        };
+
+        let table = read(&csv(file.to_path_buf()), &spec, &mut Chunks::default()).unwrap();
+        table.array.rows.unwrap().placeholders
+    };
+
+    assert_eq!(declared(2), ["row.c0", "c0", "row.c1", "c1"]);
+    assert_eq!(declared(500), ["c0"]);
+}
+
+#[test]
 fn every_line_is_a_row() {
     check(Source::Lines, "a\nb\n", &[r#""a""#, r#""b""#]);
     check(

@@ -23,6 +23,8 @@ use crate::{
 
 /// Chunks of one job: 1 GiB.
 const MAX_CHUNKS: usize = proto::limits::BLOBS_OF_A_JOB;
+/// The total length of a table's placeholders up to which a job declares the unused ones too, for a retry's variables.
+const MAX_DECLARED_BYTES: usize = 4 << 10;
 
 /// Names a row's place in its file, for a message.
 pub(super) type Place<'p> = &'p dyn Fn() -> String;
@@ -33,6 +35,8 @@ pub(super) struct Writer<'a> {
     spec: &'a JobSpec,
     /// The names of the values of a task's row.
     columns: Vec<String>,
+    /// The placeholders that these values fill.
+    names: Vec<String>,
     crossing: Option<Crossing>,
     fixing: Fixing,
     checks: Checks<'a>,
@@ -92,6 +96,7 @@ impl<'a> Writer<'a> {
             request,
             spec,
             columns: Vec::new(),
+            names: Vec::new(),
             crossing,
             fixing: Fixing::default(),
             checks: Checks::new(request, spec),
@@ -120,16 +125,16 @@ impl<'a> Writer<'a> {
     /// Takes the table's columns. Fails if a placeholder of the job has no value.
     pub fn begin(&mut self, columns: Vec<String>) -> Result<(), Failure> {
         self.set_columns(columns);
-        placeholders::check(self.spec, &names_of(&self.columns))
+        placeholders::check(self.spec, &self.names)
     }
 
     /// Like [`Self::begin`], for a table of lines. A line has no placeholder `{row.line}`.
     pub fn begin_lines(&mut self) -> Result<(), Failure> {
         self.set_columns(vec![lines::COLUMN.to_owned()]);
 
-        let mut names = names_of(&self.columns);
-        names.retain(|name| name.strip_prefix("row.") != Some(lines::COLUMN));
-        placeholders::check(self.spec, &names)
+        self.names
+            .retain(|name| name.strip_prefix("row.") != Some(lines::COLUMN));
+        placeholders::check(self.spec, &self.names)
     }
 
     fn set_columns(&mut self, columns: Vec<String>) {
@@ -137,6 +142,7 @@ impl<'a> Writer<'a> {
             Some(crossing) => crossing.join_columns(columns),
             None => columns,
         };
+        self.names = names_of(&self.columns);
         self.fixing = Fixing::new(self.request.fixed, &self.columns);
     }
 
@@ -195,14 +201,16 @@ impl<'a> Writer<'a> {
         notes.extend(self.checks.equal_rows.and_then(EqualRows::warning));
 
         // A table may have thousands of columns, and a job has room for few names.
-        let used: BTreeSet<&str> = placeholders::used(self.spec).collect();
-        let mut placeholders = names_of(&self.columns);
-        placeholders.retain(|name| used.contains(name.as_str()));
+        let name_bytes: usize = self.names.iter().map(String::len).sum();
+        if name_bytes > MAX_DECLARED_BYTES {
+            let used: BTreeSet<&str> = placeholders::used(self.spec).collect();
+            self.names.retain(|name| used.contains(name.as_str()));
+        }
 
         let rows = Rows {
             blob: Some(self.store.blob),
             rows_in_chunk: self.store.rows_in_chunk,
-            placeholders,
+            placeholders: self.names,
         };
         let indexes = IndexRange {
             first: 0,

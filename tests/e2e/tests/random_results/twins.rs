@@ -145,8 +145,8 @@ impl Trial {
 
         for spec in specs.as_array_mut().unwrap() {
             forget_places(spec);
-            // Python declares all names of the rows, and the command line those that the job uses.
-            spec["array"]["rows"]["placeholders"] = Value::Null;
+            let names = spec["array"]["rows"]["placeholders"].as_array_mut();
+            names.unwrap().sort_by_key(Value::to_string);
         }
         assert!(specs[0] == specs[1], "the specs differ: {specs:#}");
     }
