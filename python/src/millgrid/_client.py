@@ -161,6 +161,9 @@ class Client:
         spec = build(command, rest, self.settings.queue, self._blobs.store, self._archives)
         return self._submit(spec, given)
 
+    def _resolve_worker_names(self, specs: Iterable[jobs.JobSpec]) -> None:
+        _worker_names.resolve_constraints(specs, lambda: [worker.name for worker in self._recent_workers()])
+
     def _submit(self, spec: jobs.JobSpec, given: str | None = None) -> Job:
         self._resolve_worker_names([spec])
         job = self._grid.call(SUBMIT_JOB, jobs.SubmitJobRequest(request_id=given or request_id(), spec=spec))
@@ -346,9 +349,6 @@ class Client:
             known = self.workers()
             self._seen = (time.monotonic(), known)
         return known
-
-    def _resolve_worker_names(self, specs: Iterable[jobs.JobSpec]) -> None:
-        _worker_names.resolve_constraints(specs, lambda: [worker.name for worker in self._recent_workers()])
 
     def queues(self) -> list[Queue]:
         """All queues, by name."""
