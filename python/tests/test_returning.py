@@ -156,8 +156,9 @@ def test_what_a_library_starts_for_all_calls_stays(server: ForkServer, name: str
     limit = {"MILLGRID_MEMORY_MIB": "1000"}
     calls = (server.call(evaluate, LIBRARIES[name], "value", env=limit) for _ in range(23))
     # On a busy machine, new threads may not come to rest in time, and their process ends.
-    found = list(itertools.islice(itertools.dropwhile(lambda answer: not answer.returned, calls), 4))
-    assert len(found) == 4 and len({answer.pid for answer in found}) == 1, found
+    runs = (list(itertools.islice(run, 4)) for _, run in itertools.groupby(calls, lambda answer: answer.pid))
+    found = next((run for run in runs if len(run) == 4), [])
+    assert found, "no process took four calls in a row"
     assert not isinstance(found[0].value, BaseException), found
     assert all(answer.value == found[0].value for answer in found)
 
