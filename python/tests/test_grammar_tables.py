@@ -23,7 +23,9 @@ def spec(**options: Any) -> jobs.JobSpec:
 
 
 def slurm(**parameters: str) -> jobs.JobSpec:
-    return spec(**_submitit.converted(parameters))
+    options = _submitit.converted(parameters)
+    options.pop(_submitit.AFTERNOTOK, None)
+    return spec(**options)
 
 
 def seconds(*spans: Duration) -> list[str]:
