@@ -272,7 +272,7 @@ trap 'slurm_hurry >/dev/null 2>&1 &' TERM"#
     )
 }
 
-/// Sends the script a signal so many seconds before its time limit.
+/// Sends the script a signal `seconds` before its time limit.
 fn warning_timer(seconds: u64, signal: &str) -> String {
     format!(
         r#"if [ -n "$MILLGRID_DEADLINE" ]; then

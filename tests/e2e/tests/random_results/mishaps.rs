@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_micros(100);
 enum Moment {
     /// A download has begun.
     Download,
-    /// The record has been replaced so many times. The first time, it declares files as pending.
+    /// The record has been replaced N times. The first replacement declares files as pending.
     Records(u32),
 }
 

@@ -34,9 +34,9 @@ pub struct Plan {
     pub rounds: u32,
     /// Whether `job outputs` is also checked for the recent jobs that a step didn't change.
     pub lists_unchanged_jobs: bool,
-    /// Python gets one in so many turns. Its commands take longer to start.
+    /// Python gets one turn in N, because its commands take longer to start.
     pub python_interval: u64,
-    /// One in so many fetches is repeated by the other client, and compared.
+    /// The other client repeats one fetch in N, and the two results are compared.
     pub comparison_interval: u64,
 }
 
