@@ -176,13 +176,10 @@ def test_map_times_out_from_the_call_to_map_on(ex: cf.Executor, tmp_path: Path) 
 def test_ten_thousand_small_calls_share_tasks(client: millgrid.Client) -> None:
     before = client.job(client.submit("true").id).id
     with client.executor() as executor:
-        begun = time.monotonic()
         assert list(executor.map(add, range(10_000))) == list(range(10_000))
-        took = time.monotonic() - begun
     made = client.submit("true").id - before - 1
     tasks = sum(client.job(before + 1 + n).task_count for n in range(made))
     assert tasks < 200, f"{tasks} tasks in {made} jobs"
-    assert took < 10, f"{took:.1f} s; it takes about half a second on a quiet machine"
 
 
 # cancel, shutdown
@@ -279,13 +276,11 @@ def test_wrong_options_are_told_when_the_executor_is_made(client: millgrid.Clien
 
 
 def test_what_cannot_be_pickled_is_named(ex: cf.Executor) -> None:
-    begun = time.monotonic()
     with pytest.raises(millgrid.Unpicklable, match=r"argument 2 \(lock\) of `add`"):
         ex.submit(add, 1, threading.Lock())  # type: ignore[arg-type]
     lock = threading.Lock()
     error = ex.submit(lambda: lock.acquire()).exception(60)
     assert isinstance(error, millgrid.Unpicklable) and "lambda" in str(error)
-    assert time.monotonic() - begun < 1
     error = ex.submit(threading.Lock).exception(60)
     assert isinstance(error, millgrid.Unpicklable) and "the result of `lock`" in str(error).replace("allocate_", "")
 

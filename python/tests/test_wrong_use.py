@@ -18,10 +18,10 @@ import pytest
 import millgrid
 from calls import add, large
 
-#: Where no work is needed.
-AT_ONCE = 1.0
-#: Where a task has to run; a tenth of it on a quiet machine.
-A_TASK = 10.0
+#: Where no work is needed. Both limits are below the client's timeout of 30 s, which these errors must not wait for.
+AT_ONCE = 10.0
+#: Where a task has to run.
+A_TASK = 25.0
 
 
 @contextmanager

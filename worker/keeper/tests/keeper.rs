@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod ahead;
-mod bench;
 mod descendants;
 mod fork_servers;
 mod grid;

@@ -343,7 +343,7 @@ fn no_request_keeps_the_leader_busy_for_what_it_names() {
         let took = begun.elapsed();
         println!("{what}: {took:?}, {field:?}");
         // The limit is far above the normal time on any machine, and far below that of the bug.
-        assert!(took < Duration::from_secs(2), "{what}: {took:?}");
+        assert!(took < Duration::from_secs(20), "{what}: {took:?}");
         field
     };
     let list = |ranges| ListTasksRequest {

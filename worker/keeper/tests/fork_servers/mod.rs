@@ -712,17 +712,18 @@ fn a_server_that_lies_gets_no_task_and_harms_none() {
         keeper.exited(key(2));
         until("its program is there", || !processes_of(&keeper).is_empty());
         until("it is given up", || processes_of(&keeper).is_empty());
-        let begun = Instant::now();
         for job in 3..10 {
+            let begun = Instant::now();
             let order = order(&keeper, job, FORKED);
             keeper.send([Message::Spawn(order)]);
             assert_eq!(keeper.exited(key(job)).end(), End::ExitCode, "{lie}");
             assert_eq!(stdout(&keeper, job), "loaded\n", "{lie}");
+            // The keeper's timeout for a fork, and for a write to a spare.
+            assert!(
+                begun.elapsed() < Duration::from_secs(5),
+                "{lie}: a task waited for the server"
+            );
         }
-        assert!(
-            begun.elapsed() < Duration::from_secs(4),
-            "{lie}: somebody waited for it"
-        );
         assert!(exists(other), "{lie}");
     }
 }
