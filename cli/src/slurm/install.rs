@@ -32,42 +32,41 @@ pub fn run(verb: &Verb, context: &Context) -> Result<(), Failure> {
         directory,
         accounts,
     } = verb;
-    let names = NAMES
-        .into_iter()
-        .chain(super::accounts::NAMES.into_iter().filter(|_| *accounts));
+    let account_names = super::accounts::NAMES.into_iter().filter(|_| *accounts);
+    let names = NAMES.into_iter().chain(account_names);
+    let paths: Vec<PathBuf> = names.map(|name| directory.join(name)).collect();
+
     let program = std::env::current_exe()
         .map_err(|error| Failure::local(format!("can't find this program: {error}")))?;
     fs::create_dir_all(directory)
         .map_err(|error| Failure::file("create the directory", directory, &error))?;
-    // All paths are checked before any link is made; other programs' files are never replaced.
-    let strange = names
-        .clone()
-        .map(|name| directory.join(name))
-        .find(|path| !is_free(path, &program));
-    if let Some(path) = strange {
-        return Err(Failure::conflict(format!(
-            "`{}` already exists, and was not installed by Millgrid",
-            path.display()
-        ))
-        .hint("choose another directory, or remove the file"));
+    refuse_foreign_files(&paths, &program)?;
+
+    for path in &paths {
+        link(&program, path)?;
+        output::line(&path.display().to_string())?;
     }
-    for name in names {
-        link(&program, &directory.join(name))?;
-        output::line(&directory.join(name).display().to_string())?;
-    }
-    let found = std::env::var_os("PATH").and_then(|path| {
-        std::env::split_paths(&path)
-            .map(|folder| folder.join("sbatch"))
-            .find(|path| path.exists())
-    });
-    let ours = directory.join("sbatch");
-    if found.is_none_or(|found| fs::canonicalize(found).ok() != fs::canonicalize(&ours).ok()) {
+
+    if !is_sbatch_on_path(directory) {
         context.note(&format!(
             "`sbatch` is not on your PATH yet: put `{}` at the front of it",
             directory.display()
         ));
     }
     Ok(())
+}
+
+/// Checks all paths before any link is made, so that a refusal leaves no partial installation.
+fn refuse_foreign_files(paths: &[PathBuf], program: &Path) -> Result<(), Failure> {
+    let Some(taken) = paths.iter().find(|path| !is_free(path, program)) else {
+        return Ok(());
+    };
+
+    Err(Failure::conflict(format!(
+        "`{}` already exists, and was not installed by Millgrid",
+        taken.display()
+    ))
+    .hint("choose another directory, or remove the file"))
 }
 
 /// Whether nothing is there, or a link to this program or to one of its name.
@@ -82,4 +81,17 @@ fn link(program: &Path, path: &Path) -> Result<(), Failure> {
     let failed = |error: io::Error| Failure::file("make the link", path, &error);
     files::if_there(fs::remove_file(path)).map_err(failed)?;
     symlink(program, path).map_err(failed)
+}
+
+/// Whether the first `sbatch` on the `PATH` is the same program as the one in `directory`.
+fn is_sbatch_on_path(directory: &Path) -> bool {
+    let Some(search_path) = std::env::var_os("PATH") else {
+        return false;
+    };
+
+    let installed = fs::canonicalize(directory.join("sbatch")).ok();
+    std::env::split_paths(&search_path)
+        .map(|entry| entry.join("sbatch"))
+        .find(|path| path.exists())
+        .is_some_and(|first| fs::canonicalize(first).ok() == installed)
 }
