@@ -102,6 +102,59 @@ pub fn run(
 }
 
 fn show(grid: &Grid, inputs: &[Input], expected: &Counts, old_leader: &str) -> anyhow::Result<()> {
+    upload(grid, inputs)?;
+
+    let begun = Instant::now();
+    let counting = submit_counting(grid, inputs)?;
+
+    let done = grid.wait_for_progress(&counting, inputs.len() as u64 / 4, STEP_TIMEOUT)?;
+    grid.dev(&["kill", "leader"])?;
+    let killed = Instant::now();
+    say(
+        "kill",
+        &format!(
+            "{old_leader}, the leader, after {done} of {} tasks",
+            inputs.len()
+        ),
+    );
+
+    let merging = submit_merging(grid, &counting)?;
+    let waited = killed.elapsed();
+    let new_leader = grid.leader()?;
+    ensure!(
+        new_leader != old_leader,
+        "{old_leader} was killed and leads"
+    );
+    say(
+        "submit",
+        &format!(
+            "job {merging}: it merges them; accepted {} after the kill, by {new_leader}",
+            seconds(waited)
+        ),
+    );
+
+    grid.millgrid(&["wait", &counting, &merging])?;
+    let worked = begun.elapsed();
+    check_and_print_table(grid, expected)?;
+
+    let (tasks, attempts) = grid.attempts(&[&counting, &merging])?;
+    ensure!(
+        tasks == inputs.len() as u64 + 1,
+        "{} files were counted by {tasks} tasks",
+        inputs.len()
+    );
+    println!(
+        "   2 jobs, {tasks} tasks, {attempts} attempts in {}",
+        seconds(worked)
+    );
+    println!(
+        "   leader {old_leader}, then {new_leader}; the next write was acknowledged after {}\n",
+        seconds(waited)
+    );
+    Ok(())
+}
+
+fn upload(grid: &Grid, inputs: &[Input]) -> anyhow::Result<()> {
     for input in inputs {
         grid.millgrid(&[
             "cp",
@@ -113,13 +166,17 @@ fn show(grid: &Grid, inputs: &[Input], expected: &Counts, old_leader: &str) -> a
         "put",
         &format!("{} files on s3://dev/demo/in/", inputs.len()),
     );
+    Ok(())
+}
 
+/// Submits one task for each file, and returns the job's id.
+fn submit_counting(grid: &Grid, inputs: &[Input]) -> anyhow::Result<String> {
     let names: Vec<&str> = inputs.iter().map(|input| input.name.as_str()).collect();
     let list = grid.folder().join("files.txt");
     fs::write(&list, names.join("\n"))
         .with_context(|| format!("can't write {}", list.display()))?;
+
     let count = COUNT.replace("PRETEND", PRETEND_WORK);
-    let begun = Instant::now();
     let counting = grid.submit(&[
         &[
             "--name",
@@ -137,6 +194,7 @@ fn show(grid: &Grid, inputs: &[Input], expected: &Counts, old_leader: &str) -> a
         ],
         &["--", "sh", "-c", &count],
     ])?;
+
     say(
         "submit",
         &format!(
@@ -144,20 +202,14 @@ fn show(grid: &Grid, inputs: &[Input], expected: &Counts, old_leader: &str) -> a
             inputs.len()
         ),
     );
+    Ok(counting)
+}
 
-    let done = grid.wait_for_progress(&counting, inputs.len() as u64 / 4, STEP_TIMEOUT)?;
-    grid.dev(&["kill", "leader"])?;
-    let killed = Instant::now();
-    say(
-        "kill",
-        &format!(
-            "{old_leader}, the leader, after {done} of {} tasks",
-            inputs.len()
-        ),
-    );
+/// Submits the job that adds up the results of the job `counting`, and returns its id.
+fn submit_merging(grid: &Grid, counting: &str) -> anyhow::Result<String> {
     let results = format!("s3://dev/demo/out/{counting}/");
-    let merging = grid.submit(&[
-        &["--name", "merge", "--after", &counting],
+    grid.submit(&[
+        &["--name", "merge", "--after", counting],
         &[
             "--in",
             &format!("{results}:counts"),
@@ -165,23 +217,10 @@ fn show(grid: &Grid, inputs: &[Input], expected: &Counts, old_leader: &str) -> a
             "table.txt=s3://dev/demo/merged/",
         ],
         &["--", "sh", "-c", MERGE],
-    ])?;
-    let waited = killed.elapsed();
-    let new_leader = grid.leader()?;
-    ensure!(
-        new_leader != old_leader,
-        "{old_leader} was killed and leads"
-    );
-    say(
-        "submit",
-        &format!(
-            "job {merging}: it merges them; accepted {} after the kill, by {new_leader}",
-            seconds(waited)
-        ),
-    );
-    grid.millgrid(&["wait", &counting, &merging])?;
-    let worked = begun.elapsed();
+    ])
+}
 
+fn check_and_print_table(grid: &Grid, expected: &Counts) -> anyhow::Result<()> {
     let table = grid.folder().join("table.txt");
     grid.millgrid(&[
         "cp",
@@ -190,10 +229,12 @@ fn show(grid: &Grid, inputs: &[Input], expected: &Counts, old_leader: &str) -> a
     ])?;
     let text =
         fs::read_to_string(&table).with_context(|| format!("can't read {}", table.display()))?;
+
     let found = Counts::parse(&text)?;
     if let Some(difference) = found.difference(expected) {
         bail!("the grid counted something else than was counted here: {difference}");
     }
+
     println!("\n   {:>7}  word", "count");
     for line in text.lines().take(SHOWN_WORDS) {
         let (count, word) = line
@@ -205,21 +246,6 @@ fn show(grid: &Grid, inputs: &[Input], expected: &Counts, old_leader: &str) -> a
         "   {:>7}  words in all, {} different; the same as counted without a grid\n",
         found.total(),
         found.different()
-    );
-
-    let (tasks, attempts) = grid.attempts(&[&counting, &merging])?;
-    ensure!(
-        tasks == inputs.len() as u64 + 1,
-        "{} files were counted by {tasks} tasks",
-        inputs.len()
-    );
-    println!(
-        "   2 jobs, {tasks} tasks, {attempts} attempts in {}",
-        seconds(worked)
-    );
-    println!(
-        "   leader {old_leader}, then {new_leader}; the next write was acknowledged after {}\n",
-        seconds(waited)
     );
     Ok(())
 }

@@ -15,6 +15,9 @@ use crate::{process::Interrupt, python::NoPyPi, tools, workspace::Workspace};
 /// The nice value of the background lane.
 const LOWEST_PRIORITY: i32 = 19;
 
+/// The name and tally of each step that has run.
+type StepResults = Vec<(&'static str, Tally)>;
+
 /// Builds if a step needs it, runs the steps and prints their sum. `command` names the directory of the logs.
 pub fn run(
     workspace: &Workspace,
@@ -41,38 +44,31 @@ pub fn run(
         filter,
         build: None,
     };
-    let run_lane = |lane: Lane, build: Option<&Build>| -> Vec<(&str, Tally)> {
-        let steps = steps
-            .iter()
-            .filter(|step| step.lane == lane && interrupt.check().is_ok());
-        steps
-            .map(|step| {
-                (
-                    step.name,
-                    run_step(
-                        step,
-                        &StepContext {
-                            step: step.name,
-                            build,
-                            ..context
-                        },
-                    ),
-                )
-            })
-            .collect()
-    };
+    let results = build_and_run(&context, steps, &packages);
+    interrupt.check()?;
 
+    println!("all steps in {}", seconds(start.elapsed()));
+    Ok(summarize(&results, filter))
+}
+
+/// Checks the sources and installs the packages beside the build, then runs the steps that need the build.
+fn build_and_run(
+    context: &StepContext,
+    steps: &[&TestStep],
+    packages: &[(&str, &str)],
+) -> StepResults {
     let sources = || {
-        let results = run_lane(Lane::Sources, None);
-        StepContext {
+        let results = run_lane(context, steps, Lane::Sources);
+        let installation = StepContext {
             step: "tools",
-            ..context
-        }
-        .optional(tools::apt(&packages, interrupt));
+            ..*context
+        };
+        installation.optional(tools::apt(packages, context.interrupt));
         results
     };
     let needs_build = steps.iter().any(|step| step.lane != Lane::Sources);
-    let (build, mut results) = both(|| needs_build.then(|| Build::run(&context, steps)), sources);
+    let (build, mut results) = both(|| needs_build.then(|| Build::run(context, steps)), sources);
+
     match build {
         None => {}
         // The programs of an earlier build may still be there, and their tests would prove nothing.
@@ -83,32 +79,56 @@ pub fn run(
             results.push(("build", Tally::FAILED));
         }
         Some(Ok(build)) => {
-            let background = || {
-                // On Linux this affects only the calling thread and its children. The steps work without it too.
-                let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
-                run_lane(Lane::Background, Some(&build))
-            };
-            let foregrounds = || {
-                both(
-                    || run_lane(Lane::Foreground, Some(&build)),
-                    || run_lane(Lane::SecondForeground, Some(&build)),
-                )
-            };
-
-            let ((first, second), background) = both(foregrounds, background);
-            results.extend([first, second, background].concat());
-            results.extend(run_lane(Lane::Alone, Some(&build)));
+            let build = Some(&build);
+            results.extend(run_after_build(&StepContext { build, ..*context }, steps));
         }
     }
-    interrupt.check()?;
+    results
+}
 
-    println!("all steps in {}", seconds(start.elapsed()));
+fn run_after_build(context: &StepContext, steps: &[&TestStep]) -> StepResults {
+    let background = || {
+        // On Linux this affects only the calling thread and its children. The steps work without it too.
+        let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
+        run_lane(context, steps, Lane::Background)
+    };
+    let foregrounds = || {
+        both(
+            || run_lane(context, steps, Lane::Foreground),
+            || run_lane(context, steps, Lane::SecondForeground),
+        )
+    };
+
+    let ((first, second), background) = both(foregrounds, background);
+    let alone = run_lane(context, steps, Lane::Alone);
+    [first, second, background, alone].concat()
+}
+
+fn run_lane(context: &StepContext, steps: &[&TestStep], lane: Lane) -> StepResults {
+    let mut results = Vec::new();
+    for step in steps.iter().filter(|step| step.lane == lane) {
+        if context.interrupt.check().is_err() {
+            break;
+        }
+
+        let step_context = StepContext {
+            step: step.name,
+            ..*context
+        };
+        results.push((step.name, run_step(step, &step_context)));
+    }
+    results
+}
+
+/// Prints the last lines of a run, which succeeds if something passed and nothing failed.
+fn summarize(results: &[(&str, Tally)], filter: Option<&str>) -> ExitCode {
     let failed: Vec<&str> = results
         .iter()
         .filter(|(_, tally)| tally.failed > 0)
         .map(|(name, _)| *name)
         .collect();
     let total: Tally = results.iter().map(|(_, tally)| *tally).sum();
+
     if !failed.is_empty() {
         println!("failed steps: {}", failed.join(", "));
     } else if let (Tally::EMPTY, Some(filter)) = (total, filter) {
@@ -117,11 +137,12 @@ pub fn run(
         println!("none of these checks can run here");
     }
     println!("{total}");
-    Ok(if total.failed == 0 && total.passed > 0 {
+
+    if total.failed == 0 && total.passed > 0 {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
-    })
+    }
 }
 
 /// Says what the steps are going to install, before they do.
