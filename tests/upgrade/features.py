@@ -12,6 +12,8 @@ if TYPE_CHECKING:
 
 #: Workers in a pool of their own, so that their reservation holds up no other job.
 NODES = ["node-1", "node-2"]
+#: Enough one-second tasks to keep a slot busy until all workers are upgraded.
+SWEEP_TASKS = 150
 
 
 class Version8:
@@ -79,13 +81,7 @@ class Version9:
     def check_refused(self) -> None:
         """Checks that all commands are refused, which they must be while any coordinator is old."""
         for command in self.commands:
-            try:
-                answer = self.grid.run("-o", "json", *command, programs=self.upgrade.new)
-            except CheckError as error:
-                if "RULES_TOO_OLD" not in str(error):
-                    raise
-            else:
-                raise CheckError(f"`millgrid {' '.join(command)}` was accepted too early: {answer}")
+            expect_rules_too_old(self.upgrade, command)
 
     def start(self, programs: Path) -> None:
         """Runs the commands with the command line in this directory."""
@@ -106,3 +102,68 @@ class Version9:
         grid.run("job", "fetch", str(self.stored), "--to", "fetched", programs=new)
         expect("the fetched result", (grid.root / "work/fetched/result").read_text(), "kept\n")
         expect("the budgets", [budget["limit"] for budget in grid.json("budget", "ls", programs=new)], [100])
+
+
+class Version10:
+    """Keeps a staged sweep running, whose next task the old release grants before its slot is free."""
+
+    def __init__(self, upgrade: Upgrade) -> None:
+        self.upgrade = upgrade
+        self.grid = grid = upgrade.grid
+        grid.configure("sweeper", pool="sweeps")
+        grid.add_worker("sweeper", {"host": "sweeper"}, cpus=1)
+        grid.run("queue", "create", "sweeps")
+
+        script = f"test -e {upgrade.gate} || sleep 1; echo $(cat in) {{index}} > result"
+        options = ["--queue", "sweeps", "--constraint", "host=sweeper", "--array", f"0-{SWEEP_TASKS - 1}"]
+        files = ["--in", "s3://dev/made/made.txt:in", "--out", "result"]
+        self.sweep = upgrade.submit(script, [], *options, *files, cpus=1, tasks=SWEEP_TASKS)
+        upgrade.running.append(self.sweep)
+        until("a task is granted ahead", lambda: grid.json("show", str(self.sweep))["tasks"]["running"] > 1)
+
+    def check(self) -> None:
+        """Checks that every task has published its own result."""
+        grid = self.grid
+        grid.wait_for(self.sweep)
+        grid.run("job", "fetch", str(self.sweep), "--to", "sweep", programs=self.upgrade.new)
+
+        results = {path.read_text() for path in (grid.root / "work/sweep").rglob("result")}
+        expect("the sweep's results", results, {f"made {index}\n" for index in range(SWEEP_TASKS)})
+
+
+class Version11:
+    """Uses `--stall`, which needs new coordinators and a new worker."""
+
+    def __init__(self, upgrade: Upgrade) -> None:
+        self.upgrade = upgrade
+        self.grid = upgrade.grid
+        self.command = ["submit", "--cpus", "0.25", "--stall", "5s", "--retries", "0", "--", "sleep", "3600"]
+
+    def check_refused(self) -> None:
+        """Checks that the job is refused, which it must be while any coordinator is old."""
+        expect_rules_too_old(self.upgrade, self.command)
+
+    def start(self) -> None:
+        """Submits a job that hangs. An old worker would never end it."""
+        self.hung = int(self.grid.run(*self.command, programs=self.upgrade.new))
+
+    def check_waiting(self) -> None:
+        """Checks that no old worker has got the job."""
+        expect("the hung job among old workers", self.grid.json("show", str(self.hung))["state"], "queued")
+
+    def check(self) -> None:
+        """Checks that a new worker has ended the job, and that the old command line can show it."""
+        self.grid.wait_for(self.hung, ["failed"])
+        shown = self.grid.json("show", str(self.hung), "--tasks", programs=self.upgrade.new)
+        expect("the hung task's cause", shown["task_list"][0]["cause"], "stalled")
+
+
+def expect_rules_too_old(upgrade: Upgrade, command: list[str]) -> None:
+    """Checks that the grid refuses a command of the new release for its rules version."""
+    try:
+        answer = upgrade.grid.run("-o", "json", *command, programs=upgrade.new)
+    except CheckError as error:
+        if "RULES_TOO_OLD" not in str(error):
+            raise
+    else:
+        raise CheckError(f"`millgrid {' '.join(command)}` was accepted too early: {answer}")

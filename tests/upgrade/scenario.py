@@ -17,7 +17,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import millgrid
-from features import Version8, Version9
+from features import Version8, Version9, Version10, Version11
 from grid import TIMEOUT, CheckError, Grid, expect, until
 
 COORDINATORS = ["c1", "c2", "c3"]
@@ -80,6 +80,8 @@ class Upgrade:
         later = millgrid.remote(queue="later", constraints=[ON_PLAIN])(triple)
         with client.flow("stored") as flow:
             stored_call = flow.submit(later, flow.submit(later, 5))
+        version_10 = Version10(self) if rules == 10 else None
+        version_11 = Version11(self)
         self.is_loading.set()
         load = self.pool.submit(self.load)
 
@@ -87,19 +89,22 @@ class Upgrade:
         for name in sorted(COORDINATORS, key=lambda name: name == leader):
             if rules < 9:
                 version_9.check_refused()
+            version_11.check_refused()
             step(f"upgrading {name}")
             grid.stop(name)
             grid.start(name, self.new)
             until("all coordinators have the same digest", self.replicas_agree)
-        until("the rules are raised", lambda: self.rules() >= 9)
+        until("the rules are raised", lambda: self.rules() >= 11)
 
         step("using the old workers with the new coordinators")
+        version_11.start()
         self.release(self.held_for_old_workers)
         self.check_new_job()
         piped = self.pipe_input()
         if rules < 9:
             version_9.start(self.new)
             version_9.check_waiting()
+        version_11.check_waiting()
 
         for name in grid.workers:
             step(f"upgrading the worker {name}")
@@ -131,6 +136,9 @@ class Upgrade:
         if version_8:
             version_8.check_schedule()
         version_9.check()
+        if version_10:
+            version_10.check()
+        version_11.check()
         self.check_all()
 
     def check_all(self) -> None:
