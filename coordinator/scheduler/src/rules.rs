@@ -26,7 +26,7 @@
 //!   under shared limits, an allowance for children beyond a budget, and commands' own exit codes.
 //! - **11**: evictions that make room under a shared limit, and superseded results that stay readable for `job:` inputs.
 //!   Faults of workers' GPUs, and each attempt's use of its GPUs. Stall limits, the provenance of results, and dependencies
-//!   on any end but success.
+//!   on any end but success. Exits that free a slot during the upload.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
