@@ -114,12 +114,18 @@ class Version10:
         grid.add_worker("sweeper", {"host": "sweeper"}, cpus=1)
         grid.run("queue", "create", "sweeps")
 
-        script = f"test -e {upgrade.gate} || sleep 1; echo $(cat in) {{index}} > result"
+        # The last task waits for the gate, however long the upgrade takes.
+        pause = f"until test -e {upgrade.gate}; do sleep 1; test {{index}} = {SWEEP_TASKS - 1} || break; done"
+        script = f"{pause}; echo $(cat in) {{index}} > result"
         options = ["--queue", "sweeps", "--constraint", "host=sweeper", "--array", f"0-{SWEEP_TASKS - 1}"]
         files = ["--in", "s3://dev/made/made.txt:in", "--out", "result"]
         self.sweep = upgrade.submit(script, [], *options, *files, cpus=1, tasks=SWEEP_TASKS)
         upgrade.running.append(self.sweep)
-        until("a task is granted ahead", lambda: grid.json("show", str(self.sweep))["tasks"]["running"] > 1)
+        until("a task is granted ahead", self._has_task_ahead)
+
+    def _has_task_ahead(self) -> bool:
+        counts: dict[str, int] = self.grid.json("show", str(self.sweep))["tasks"]
+        return counts["leased"] > 0 and counts["leased"] + counts["running"] > 1
 
     def check(self) -> None:
         """Checks that every task has published its own result."""

@@ -89,7 +89,8 @@ class Upgrade:
         for name in sorted(COORDINATORS, key=lambda name: name == leader):
             if rules < 9:
                 version_9.check_refused()
-            version_11.check_refused()
+            if rules < 11:
+                version_11.check_refused()
             step(f"upgrading {name}")
             grid.stop(name)
             grid.start(name, self.new)
@@ -104,7 +105,8 @@ class Upgrade:
         if rules < 9:
             version_9.start(self.new)
             version_9.check_waiting()
-        version_11.check_waiting()
+        if rules < 11:
+            version_11.check_waiting()
 
         for name in grid.workers:
             step(f"upgrading the worker {name}")
