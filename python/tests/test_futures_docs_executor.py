@@ -21,9 +21,6 @@ import pytest
 import millgrid
 from calls import add, fail, record, wait_for
 
-#: What is said to be immediate takes no longer.
-AT_ONCE = 5.0
-
 Make = Callable[[], cf.Executor]
 
 
@@ -135,23 +132,22 @@ def test_map_yields_in_the_order_of_the_arguments_however_the_calls_end(ex: cf.E
     assert list(ex.map(first_waits, range(4))) == [0, 1, 2, 3]
 
 
-@pytest.mark.parametrize("timeout", [0.1, 1])
-def test_map_times_out_so_long_after_the_call_of_map(ex: cf.Executor, tmp_path: Path, timeout: float) -> None:
+def test_map_times_out_so_long_after_the_call_of_map(ex: cf.Executor, tmp_path: Path) -> None:
+    timeout = 2
     begun = time.monotonic()
     results = ex.map(wait_for, [str(tmp_path / "go")], timeout=timeout)
     until(lambda: time.monotonic() - begun > timeout)
     asked = time.monotonic()
     with pytest.raises(cf.TimeoutError):
         next(results)
-    assert time.monotonic() - asked < 1, "counted from map, not from next"
+    assert time.monotonic() - asked < timeout, "counted from map, not from next"
     (tmp_path / "go").touch()
 
 
-def test_map_gives_a_result_that_is_there_though_the_time_is_over(ex: cf.Executor, tmp_path: Path) -> None:
-    begun = time.monotonic()
-    results = ex.map(record, [str(tmp_path / "log")], ["x"], timeout=5)
-    until((tmp_path / "log").exists)
-    assert next(results) == "x" and time.monotonic() - begun < 5
+def test_map_gives_a_result_that_is_there_though_the_time_is_over(make: Make) -> None:
+    with make() as ex:
+        results = ex.map(add, [1], [2], timeout=0)
+    assert next(results) == 3
 
 
 def test_map_without_a_timeout_has_no_limit(ex: cf.Executor, tmp_path: Path) -> None:

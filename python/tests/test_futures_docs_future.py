@@ -19,7 +19,10 @@ import pytest
 
 import millgrid
 from calls import add, fail, record, wait_for
-from test_futures_docs_executor import AT_ONCE, busy, until
+from test_futures_docs_executor import busy, until
+
+#: How late a timeout may end on a busy machine; the call that it waits for lasts 20 s.
+AT_ONCE = 5.0
 
 
 @pytest.fixture(params=["grid", "threads"], scope="module")

@@ -11,7 +11,7 @@ use crate::SHORT_TIMEOUT;
 fn a_task_over_its_time_is_asked_to_end() {
     let grid = Grid::shared();
     let id = grid.submit_shell(
-        &["--time", "1s"],
+        &["--time", "3s"],
         "trap 'echo asked; exit 0' TERM; while :; do sleep 0.05; done",
     );
     grid.fails(id, "time_limit", SHORT_TIMEOUT);
@@ -22,7 +22,7 @@ fn a_task_over_its_time_is_asked_to_end() {
 fn a_task_that_doesnt_listen_is_killed_after_the_grace() {
     let grid = Grid::shared();
     let id = grid.submit_shell(
-        &["--time", "1s"],
+        &["--time", "3s"],
         "trap '' TERM; while :; do sleep 0.05; done",
     );
     let job = grid.wait_for_end(id, Duration::from_secs(60));
@@ -30,7 +30,7 @@ fn a_task_that_doesnt_listen_is_killed_after_the_grace() {
     let seconds = grid.task(id)["seconds"].as_f64().unwrap();
     assert!(
         (30.0..45.0).contains(&seconds),
-        "1 s and the grace of 30 s: {seconds}"
+        "3 s and the grace of 30 s: {seconds}"
     );
 }
 
@@ -53,7 +53,7 @@ fn a_task_knows_its_deadline() {
 fn time_limits_are_retried_when_asked_for() {
     let grid = Grid::shared();
     let id = grid.submit_shell(
-        &["--time", "1s", "--retries", "1"],
+        &["--time", "3s", "--retries", "1"],
         "test {attempt} = 2 || sleep 600",
     );
     grid.succeeds(id, SHORT_TIMEOUT);

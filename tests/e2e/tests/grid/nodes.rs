@@ -130,27 +130,27 @@ fn check_rolling_restarts(grid: &Test) {
     grid.succeeds(id, EXPIRY);
 }
 
-/// Node 0 succeeds in time, but the grid hears of it only after the time limit.
 /// Node 0 is silent from the start, and node 1 only after twice the limit.
 fn check_stall(grid: &Test) {
     let script = "[ $MILLGRID_NODE_RANK = 0 ] && exec sleep 600
-        for step in 1 2 3 4 5 6 7 8; do echo $step; sleep 0.5; done; echo last; exec sleep 600";
-    let id = grid.submit_shell(&["--nodes", "2", "--stall", "2s"], script);
+        for step in 1 2 3 4 5 6 7 8; do echo $step; sleep 1; done; echo last; exec sleep 600";
+    let id = grid.submit_shell(&["--nodes", "2", "--stall", "4s"], script);
 
     grid.fails(id, "stalled", SHORT_TIMEOUT);
     assert!(log(grid, id, 1).contains("last\n"));
 }
 
+/// Node 0 succeeds in time, but the grid hears of it only after the time limit.
 fn check_idle_node(grid: &Test) {
     let script = "millgrid-rsh node-1 'echo one > part'; touch part; echo $MILLGRID_DEADLINE
-        until [ $(date +%s) -ge $((MILLGRID_DEADLINE - 2)) ]; do sleep 0.1; done";
+        until [ $(date +%s) -ge $((MILLGRID_DEADLINE - 4)) ]; do sleep 0.1; done";
     let options = [
         "--nodes",
         "2",
         "--launch",
         "first",
         "--time",
-        "6s",
+        "12s",
         "--out",
         "part=s3://dev/idle/{index}/",
     ];

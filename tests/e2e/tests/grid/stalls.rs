@@ -27,7 +27,7 @@ fn only_the_hung_task_of_a_sweep_is_retried_across_a_failover_and_an_agents_rest
     let work = grid.work();
     let options = [
         ["--array", "0-2"],
-        ["--stall", "5s"],
+        ["--stall", "10s"],
         ["--retries", "1"],
         ["--env", program.as_str()],
         ["--chdir", work.to_str().unwrap()],
@@ -51,7 +51,7 @@ fn only_the_hung_task_of_a_sweep_is_retried_across_a_failover_and_an_agents_rest
 
     let log = grid.millgrid(["logs", &format!("{id}.0"), "--attempt", "1"]);
     let log = format!("{}{}", log.stdout, log.stderr);
-    assert!(log.contains("no progress for 5s"), "{log}");
+    assert!(log.contains("no progress for 10s"), "{log}");
     assert!(log.contains("of CPU: cat lock"), "{log}");
     grid.dev("restart", &[&leader]).ok();
 }

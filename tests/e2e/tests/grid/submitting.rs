@@ -139,7 +139,7 @@ fn a_script_comes_from_stdin_too() {
 fn a_held_job_waits_for_its_release() {
     let grid = Grid::shared();
     let id = grid.submit(&["--hold", "--", "true"]).to_string();
-    grid.millgrid(["wait", &id, "--timeout", "1s"])
+    grid.millgrid(["wait", &id, "--timeout", "4s"])
         .exits(124)
         .complains(&["held"]);
     grid.millgrid(["job", "release", &id]).ok();

@@ -718,7 +718,7 @@ fn a_server_that_lies_gets_no_task_and_harms_none() {
             keeper.send([Message::Spawn(order)]);
             assert_eq!(keeper.exited(key(job)).end(), End::ExitCode, "{lie}");
             assert_eq!(stdout(&keeper, job), "loaded\n", "{lie}");
-            // The keeper's timeout for a fork, and for a write to a spare.
+            // The keeper's timeout for a write to a spare.
             assert!(
                 begun.elapsed() < Duration::from_secs(5),
                 "{lie}: a task waited for the server"
