@@ -116,7 +116,8 @@ fn costs_add_up_for_every_kind_of_job_also_after_a_restore_and_beside_another_gr
     assert_eq!(database.sql(task_sums), sums);
 
     // A row of a later log index is kept, unless a cluster from before the restore wrote it.
-    database.sql("UPDATE millgrid_jobs SET cost = -1, log_index = 1e9");
+    // Jobs that never ran have no cost, and a null never replaces a sum.
+    database.sql("UPDATE millgrid_jobs SET cost = -1, log_index = 1e9 WHERE cost IS NOT NULL");
     grid.shell("millgrid accounting load").ok();
     assert_eq!(database.sql("SELECT max(cost) FROM millgrid_jobs"), "-1");
     grid.restore(&grid.back_up());
