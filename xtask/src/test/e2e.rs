@@ -25,7 +25,7 @@ const OTHER_STORES: CondaTool = ("stores", "seaweedfs=4.18 garage=2.2.0 rclone=1
 pub const POSTGRES: (&str, &str) = ("pg_ctlcluster", "postgresql");
 
 /// A grid is nine processes. More tests at once only slow each other down on two cores, until they time out.
-const MAX_CONCURRENT_TESTS: usize = 5;
+const MAX_CONCURRENT_TESTS: usize = 4;
 
 /// Whether one of this module's steps runs the program.
 pub fn runs(target: &TestTarget) -> bool {

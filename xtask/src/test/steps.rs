@@ -61,7 +61,8 @@ pub enum Lane {
     Sources,
     /// Has timeouts, and waits much of the time. Runs after the build.
     Foreground,
-    /// Like `Foreground`, and beside it. The two take about equally long.
+    /// Like `Foreground`, and beside it. It has the steps that run many grids or programs at once, which would starve each
+    /// other. It takes longer, so its last steps share the cores only with the background.
     SecondForeground,
     /// Only computes. Runs beside both foregrounds at the lowest priority.
     Background,
@@ -89,11 +90,17 @@ pub const STEPS: &[TestStep] = &[
     checks("ui-sources", Lane::Sources, ui::check_sources),
     CLIPPY.with_programs(Programs::All).with_tests(|_| true),
     UNITS,
-    tests("integration", Lane::Foreground, units::integration)
+    tests("batch", Lane::Foreground, batch::run).with_programs(GRID),
+    tests("kubernetes", Lane::Foreground, kubernetes::run)
+        .with_programs(RELEASE)
+        .needs(&[IP]),
+    tests("infrastructure", Lane::Foreground, infrastructure::run)
+        .with_programs(RELEASE)
+        .needs(infrastructure::PACKAGES),
+    tests("python", Lane::SecondForeground, python::run)
         .with_programs(GRID)
-        .with_tests(units::starts_processes)
-        .needs(&[IP, NPM, ("lvm", "lvm2"), ("mkfs.xfs", "xfsprogs")]),
-    tests("e2e", Lane::Foreground, e2e::run)
+        .needs(&[("git", "git"), ("tmux", "tmux"), ("curl", "curl")]),
+    tests("e2e", Lane::SecondForeground, e2e::run)
         .with_programs(GRID)
         .with_tests(e2e::is_grid)
         .needs(&[
@@ -106,24 +113,15 @@ pub const STEPS: &[TestStep] = &[
             ("curl", "curl"),
             ("openssl", "openssl"),
         ]),
-    tests("python", Lane::SecondForeground, python::run)
-        .with_programs(GRID)
-        .needs(&[("git", "git"), ("tmux", "tmux"), ("curl", "curl")]),
-    tests("batch", Lane::SecondForeground, batch::run).with_programs(GRID),
-    tests(
-        "infrastructure",
-        Lane::SecondForeground,
-        infrastructure::run,
-    )
-    .with_programs(RELEASE)
-    .needs(infrastructure::PACKAGES),
-    tests("kubernetes", Lane::SecondForeground, kubernetes::run)
-        .with_programs(RELEASE)
-        .needs(&[IP]),
+    // It reads the Python package's generated modules, which a test of `python` writes again.
+    checks("compat", Lane::SecondForeground, compat::run).with_programs(RELEASE),
     tests("ui", Lane::SecondForeground, ui::run)
         .with_programs(GRID)
         .needs(ui::PACKAGES),
-    checks("compat", Lane::SecondForeground, compat::run).with_programs(RELEASE),
+    tests("integration", Lane::SecondForeground, units::integration)
+        .with_programs(GRID)
+        .with_tests(units::starts_processes)
+        .needs(&[IP, NPM, ("lvm", "lvm2"), ("mkfs.xfs", "xfsprogs")]),
     tests("docs", Lane::Background, docs::run)
         .with_programs(GRID)
         .needs(&[("node", "nodejs")]),
