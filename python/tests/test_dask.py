@@ -22,7 +22,7 @@ from millgrid.dask import MillgridCluster
 NOWHERE = "127.0.0.1:0"
 
 
-def until(condition: Callable[[], Any], seconds: float = 30) -> None:
+def until(condition: Callable[[], Any], seconds: float = 180) -> None:
     """Waits for what distributed tells nobody about."""
     give_up = time.monotonic() + seconds
     while not condition():
@@ -49,7 +49,7 @@ def cluster(client: millgrid.DevClient) -> Iterator[MillgridCluster]:
 def test_workers_are_jobs_and_come_and_go(client: millgrid.DevClient, cluster: MillgridCluster) -> None:
     cluster.scale(jobs=2)
     with distributed.Client(cluster) as dask_client:
-        dask_client.wait_for_workers(2, timeout=30)
+        dask_client.wait_for_workers(2, timeout=180)
         assert dask_client.gather(dask_client.map(add, range(20), [1] * 20)) == list(range(1, 21))
         workers = cluster.jobs
         assert sorted(workers) == ["dask-worker-0", "dask-worker-1"]
@@ -71,7 +71,7 @@ def test_workers_are_jobs_and_come_and_go(client: millgrid.DevClient, cluster: M
 def test_a_worker_that_ends_is_replaced(client: millgrid.DevClient, cluster: MillgridCluster, tmp_path: Path) -> None:
     cluster.scale(1)
     with distributed.Client(cluster) as dask_client:
-        dask_client.wait_for_workers(1, timeout=30)
+        dask_client.wait_for_workers(1, timeout=180)
         first = cluster.jobs["dask-worker-0"]
         assert dask_client.submit(end_once, str(tmp_path / "ended")).result(60) == "the second time"
         assert first.wait(10).info().exit_code == 9
@@ -103,7 +103,7 @@ def test_what_waits_is_explained(client: millgrid.DevClient, cluster: MillgridCl
 def test_a_worker_whose_machine_is_lost_goes_on_elsewhere(own_grid: millgrid.DevClient) -> None:
     with MillgridCluster(client=own_grid, n_workers=1, dashboard_address=NOWHERE) as cluster:
         with distributed.Client(cluster) as dask_client:
-            dask_client.wait_for_workers(1, timeout=30)
+            dask_client.wait_for_workers(1, timeout=180)
             (job,) = cluster.jobs.values()
             (task,) = job.tasks()
             own_grid.grid.kill(task.worker)

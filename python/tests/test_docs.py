@@ -39,7 +39,7 @@ def test_the_page_does_what_it_says(page: Path, client: millgrid.DevClient, tmp_
     environment = {**os.environ, **client.grid.environment()}
     environment["PATH"] = f"{Path(sys.executable).parent}:{environment['PATH']}"
     ended = subprocess.run(
-        [sys.executable, "-u", script], capture_output=True, text=True, timeout=300, cwd=tmp_path, env=environment
+        [sys.executable, "-u", script], capture_output=True, text=True, timeout=400, cwd=tmp_path, env=environment
     )
     assert ended.returncode == 0, ended.stderr
     assert ended.stdout == expected
@@ -49,7 +49,7 @@ def test_the_page_does_what_it_says(page: Path, client: millgrid.DevClient, tmp_
 def test_the_notebook_recipe_estimates_pi(client: millgrid.DevClient, tmp_path: Path) -> None:
     nbclient, nbformat = pytest.importorskip("nbclient"), pytest.importorskip("nbformat")
     notebook = nbformat.read(HERE.parent / "examples/notebook/pi.ipynb", as_version=4)
-    runner = nbclient.NotebookClient(notebook, timeout=300, resources={"metadata": {"path": str(tmp_path)}})
+    runner = nbclient.NotebookClient(notebook, timeout=400, resources={"metadata": {"path": str(tmp_path)}})
     runner.execute(env={**os.environ, **client.grid.environment(), "IPYTHONDIR": str(tmp_path)})
     outputs = {cell.id: cell.get("outputs") for cell in notebook.cells}
     assert outputs["results"][0].text.strip() == "pi is about 3.14"

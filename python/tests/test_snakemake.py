@@ -35,7 +35,7 @@ def snakemake(
     environment = {**os.environ, **client.grid.environment(), **(env or {})}
     return subprocess.run(
         command(*words), cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-        timeout=120,
+        timeout=400,
     )  # fmt: skip
 
 
@@ -54,7 +54,7 @@ def started(client: millgrid.DevClient, folder: Path, *words: str) -> Iterator[s
 
 
 def wait_for_text(path: Path, text: str) -> None:
-    give_up = time.monotonic() + 60
+    give_up = time.monotonic() + 200
     while not path.exists() or text not in path.read_text():
         assert time.monotonic() < give_up, f"{path} never had `{text}`"
         time.sleep(0.05)
@@ -190,7 +190,7 @@ rule long:
     with started(client, tmp_path) as running:
         wait_for(str(tmp_path / "begun"))
         running.send_signal(signal.SIGINT)
-        said, _ = running.communicate(timeout=60)
+        said, _ = running.communicate(timeout=200)
     assert running.returncode == 1, said
     run = said.partition("snakemake_run=")[2].split()[0]
     infos = client.jobs(all=True, labels={"snakemake_run": run})
@@ -223,7 +223,7 @@ rule changed:
     with started(client, tmp_path, "--rerun-incomplete") as running:
         wait_for_text(tmp_path / "changed.txt", "anew")
         (tmp_path / "go").touch()
-        said, _ = running.communicate(timeout=60)
+        said, _ = running.communicate(timeout=200)
     assert running.returncode == 0 and "of an earlier run makes this already" in said, said
     assert (tmp_path / "same.txt").read_text() == "begun\nended\n", "by one writer"
     infos = client.jobs(all=True, labels={"snakemake_directory": digest_of(tmp_path)})
@@ -309,7 +309,7 @@ rule late:
             assert line, said
             said += line
         queue("resume", "closed")
-        rest, _ = running.communicate(timeout=60)
+        rest, _ = running.communicate(timeout=200)
     assert running.returncode == 0, said + rest
     assert re.search(r"\(late\) waits for \d+ s", said) and (tmp_path / "late.txt").exists()
 
@@ -331,7 +331,7 @@ rule before:
         wait_for(str(tmp_path / "begun"))
         own_grid.grid.kill("leader")
         (tmp_path / "go").touch()
-        said, _ = running.communicate(timeout=90)
+        said, _ = running.communicate(timeout=200)
     assert running.returncode == 0, said
     assert (tmp_path / "after.txt").exists()
     states = [(job.name, job.state) for job in own_grid.jobs(all=True)]

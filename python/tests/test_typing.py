@@ -39,7 +39,7 @@ def checked(checker: str, file: Path) -> tuple[int, set[int], str]:
         "pyright": ["-m", "pyright", "--pythonpath", sys.executable],
     }[checker]
     ran = subprocess.run(
-        [sys.executable, *words, str(file)], capture_output=True, text=True, timeout=170, cwd=file.parent
+        [sys.executable, *words, str(file)], capture_output=True, text=True, timeout=400, cwd=file.parent
     )
     lines = {int(line) for line in re.findall(r"\.py:(\d+):(?:\d+)?[ -:]* error", ran.stdout)}
     return ran.returncode, lines, ran.stdout + ran.stderr

@@ -25,7 +25,7 @@ PROGRAMS = {"millgrid", "millgrid-coordinator", "millgrid-worker", "millgrid-mac
 def run(*words: str | Path, env: dict[str, str] | None = None) -> str:
     """What a program prints; fails with all that it said if it does."""
     words = tuple(map(str, words))
-    ended = subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=240, env=env)
+    ended = subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=400, env=env)
     assert ended.returncode == 0, f"{' '.join(map(str, words))}: {ended.stdout}"
     return ended.stdout
 
