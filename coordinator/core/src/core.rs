@@ -442,7 +442,7 @@ impl Core {
             self.context.now_ms(),
             self.context.settings(),
         );
-        self.planning.reset();
+        self.planning.start_leading(&self.context);
         self.pools.start_leading(term);
         self.pacing.allow_tick();
         self.consistency.start_leading();

@@ -3,7 +3,7 @@
 use proto::v1::Destination;
 use scheduler::Pool;
 
-use crate::auth::folders::Patterns;
+use crate::{auth::folders::Patterns, limits};
 
 /// The settings of one coordinator's core. Times are milliseconds.
 #[derive(Debug, Clone)]
@@ -102,5 +102,10 @@ impl Settings {
             Destination::Accounting => self.accounting,
             Destination::Webhooks => true,
         }
+    }
+
+    /// The time without a renewal after which plans leave a worker out.
+    pub(crate) fn unheard_after_ms(&self) -> u64 {
+        2 * self.renew_interval_ms + limits::RENEWAL_ROUND_MS
     }
 }

@@ -66,8 +66,15 @@ use crate::{
 pub struct Cursor {
     /// For each queue the priority (negated) and number of the first job that was not looked at; absent: none is left.
     at: BTreeMap<Arc<str>, Option<QueuePosition>>,
-    /// The log time before which no plan looks for victims, because the last search was expensive.
+    /// The log time before which no plan looks for victims, for example because the last search was expensive.
     search_from_ms: u64,
+}
+
+impl Cursor {
+    /// Lets the next plans look for victims only from this log time on.
+    pub fn allow_evictions_from(&mut self, log_ms: u64) {
+        self.search_from_ms = log_ms;
+    }
 }
 
 /// The planner's proposals.

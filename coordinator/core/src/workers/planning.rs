@@ -34,6 +34,8 @@ pub(crate) struct Planning {
     hints: Hints,
     /// The local time from which the hints are reviewed again.
     hint_review_ms: u64,
+    /// Whether some worker may not have reached this leader yet.
+    awaits_workers: bool,
 }
 
 impl Planning {
@@ -67,6 +69,24 @@ impl Planning {
             granted_tasks: self.granted_tasks,
             ..Self::default()
         };
+    }
+
+    /// Begins a term. Evictions wait for the workers to reconnect, because one that is still missing may have free room
+    /// or cheaper victims.
+    pub(crate) fn start_leading(&mut self, context: &Context) {
+        self.reset();
+
+        let deadline_ms = context.log_ms() + context.settings().unheard_after_ms();
+        self.cursor.allow_evictions_from(deadline_ms);
+        self.awaits_workers = true;
+    }
+
+    /// Ends a new leader's wait early once it has heard every worker.
+    fn allow_evictions_if_all_heard(&mut self, state: &State, heard: &BTreeSet<u64>) {
+        if self.awaits_workers && heard.len() >= state.sessions().len() {
+            self.cursor.allow_evictions_from(0);
+            self.awaits_workers = false;
+        }
     }
 
     pub(crate) fn granted_tasks(&self) -> u64 {
@@ -129,6 +149,7 @@ impl Planning {
             return self.wake_if_due(context);
         }
 
+        self.allow_evictions_if_all_heard(context.state(), heard);
         self.begin();
         let mut plan = self.next_plan(context.state(), heard, caches);
 

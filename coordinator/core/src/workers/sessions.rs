@@ -145,8 +145,7 @@ impl Sessions {
 
     /// Makes sessions that have not renewed for two intervals ineligible for grants.
     fn forget_unheard(&mut self, now_ms: u64, settings: &Settings) {
-        let patience_ms = 2 * settings.renew_interval_ms + limits::RENEWAL_ROUND_MS;
-        let since_ms = now_ms.saturating_sub(patience_ms);
+        let since_ms = now_ms.saturating_sub(settings.unheard_after_ms());
 
         self.heard.retain(|session| {
             let liveness = self.liveness.get(session);

@@ -11,6 +11,7 @@ mod declared_pools;
 mod definitions;
 mod digests;
 mod disk;
+mod evictions;
 mod fleet_batches;
 mod followers;
 mod gangs;

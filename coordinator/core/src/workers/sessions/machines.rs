@@ -12,7 +12,7 @@ use proto::{
 use scheduler::Rejection;
 
 use super::notes::Notes;
-use crate::{core::context::Context, limits, messages::CallId};
+use crate::{core::context::Context, messages::CallId};
 
 /// The reason why a machine can't have a session under its name now. `known`: the notes about the session that has the
 /// name, and when that session would count as silent.
@@ -55,7 +55,7 @@ pub(super) fn name_is_taken(
 /// Whether a session that would count as silent at `silent_ms` was heard of within two periods.
 fn is_renewed(context: &Context, silent_ms: u64) -> bool {
     let settings = context.settings();
-    let patience_ms = 2 * settings.renew_interval_ms + limits::RENEWAL_ROUND_MS;
+    let patience_ms = settings.unheard_after_ms();
     context.now_ms() < silent_ms.saturating_sub(settings.silent_after_ms) + patience_ms
 }
 
