@@ -72,6 +72,8 @@ pub(super) fn play(world: &mut World) -> Result<(), Stopped> {
     grid.mixed_work()?;
     grid.endless_stream()?;
     grid.urgent_behind_limit()?;
+    // Endless tasks would move into a machine that is started for nothing, and so hide it.
+    grid.come_to_rest()?;
     grid.fixed_demand()?;
 
     world.until("the outboxes are empty", 60 * SECOND_US, |world| {
@@ -349,7 +351,7 @@ impl Grid<'_> {
         Ok(())
     }
 
-    /// R6: with tasks that never end, evictions and launches stop.
+    /// Fills the grid with tasks that never end.
     fn fixed_demand(&mut self) -> Result<(), Stopped> {
         self.world.submit(JobSpec {
             array: array(6),
@@ -377,6 +379,11 @@ impl Grid<'_> {
             self.restart_agent();
             self.pass(3)?;
         }
+        self.come_to_rest()
+    }
+
+    /// R6: while demand stays the same, evictions and launches stop.
+    fn come_to_rest(&mut self) -> Result<(), Stopped> {
         let counts = |world: &World| (world.figures.evictions, world.figures.launches);
         let first = counts(self.world);
         for _ in 0..8 {
