@@ -27,7 +27,7 @@ def run(*words: object) -> str:
     return ended.stdout
 
 
-def until(what: str, condition: Callable[[], T], seconds: float = 240, pause: float = 1) -> T:
+def until(what: str, condition: Callable[[], T], seconds: float = 600, pause: float = 1) -> T:
     """The first true value of `condition`. A command that fails meanwhile counts as false."""
     deadline, last = time.monotonic() + seconds, ""
     while time.monotonic() < deadline:

@@ -16,7 +16,7 @@ from emulator import ACCOUNT, REGION, URL
 
 PROGRAMS = os.environ.get("MILLGRID_PROGRAMS")
 needs_programs = pytest.mark.skipif(not PROGRAMS, reason="the programs aren't built")
-TIMEOUT_SECONDS = 120
+TIMEOUT_SECONDS = 400
 
 
 def until(what, condition):

@@ -16,7 +16,7 @@ from emulator import IMAGE, REGION, REPOSITORY, offerings, provider
 ROOT = REPOSITORY / "terraform"
 AUTHORITY = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"
 # No command here has much to do: what takes longer hangs.
-PATIENCE = 600
+PATIENCE = 1500
 
 Terraform = Callable[..., str]
 

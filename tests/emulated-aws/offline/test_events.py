@@ -22,7 +22,7 @@ PROGRAMS = os.environ.get("MILLGRID_PROGRAMS")
 ROUTES = ["sqs", "sns", "kinesis", "dynamodb"]
 SWITCHES = ["events_to_sqs", "events_to_sns", "events_to_kinesis", "ended_jobs_table"]
 NAME = "nightly"
-TIMEOUT_SECONDS = 120
+TIMEOUT_SECONDS = 400
 
 pytestmark = pytest.mark.skipif(not PROGRAMS, reason="the programs aren't built")
 

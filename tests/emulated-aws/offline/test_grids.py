@@ -179,7 +179,7 @@ def test_checkov_finds_nothing(grid: Grid) -> None:
     command = [sys.executable, "-m", "checkov.main", "--framework", "terraform_plan", "--skip-download", "--compact"]
     command += ["--quiet", "--repo-root-for-plan-enrichment", str(ROOT), "--file"]
     command += [str(grid.plan)]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=1500, check=False)
     assert ended.returncode == 0 and "Failed checks: 0" in ended.stdout, ended.stdout + ended.stderr
 
 

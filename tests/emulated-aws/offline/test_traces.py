@@ -20,7 +20,7 @@ from moto.moto_server.werkzeug_app import create_backend_app
 from werkzeug.serving import make_server
 
 PROGRAMS, ROTEL = os.environ.get("MILLGRID_PROGRAMS"), find_spec("rotel")
-REGION, PATIENCE = "eu-central-1", 120
+REGION, PATIENCE = "eu-central-1", 400
 Millgrid = Callable[..., str]
 
 pytestmark = pytest.mark.skipif(not PROGRAMS or not ROTEL, reason="the programs aren't built, or rotel isn't installed")

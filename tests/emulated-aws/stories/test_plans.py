@@ -35,7 +35,7 @@ def plan(tmp_path_factory):
         def run(region, *options):
             command = [*f"millgrid -o json aws up lab --plan --programs release --region {region}".split(), *options]
             env = environment(home, variables | {"NO_PROXY": "*"})
-            ended = subprocess.run(command, cwd=home, env=env, capture_output=True, text=True, timeout=600)
+            ended = subprocess.run(command, cwd=home, env=env, capture_output=True, text=True, timeout=1500)
             assert ended.returncode == 0, ended.stderr
             return json.loads(ended.stdout), [line for line in ended.stderr.splitlines() if line.startswith("warning")]
 

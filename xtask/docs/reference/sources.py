@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
-TIMEOUT_SECONDS = 120
+TIMEOUT_SECONDS = 900
 #: The sources of the crates that make up `millgrid`.
 CLI = ("cli/src", "cli/base/src", "cli/batch-gateway/src", "cli/installer/src", "cli/submission/src")
 
