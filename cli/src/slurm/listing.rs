@@ -212,6 +212,7 @@ impl Caller {
     }
 }
 
+/// Jobs with their selected tasks; no range means all.
 type SelectedJobs = Vec<(Job, Vec<IndexRange>)>;
 
 async fn jobs(
@@ -350,6 +351,7 @@ async fn parts(
     let request = ListTasksRequest {
         job_id: job.id,
         ranges,
+        attempts: ACTIVE_STATES.contains(&job.state()),
         ..ListTasksRequest::default()
     };
     if is_array(job) {
@@ -363,6 +365,7 @@ async fn parts(
 async fn node_tasks(grid: &client::Grid, job_id: u64) -> Result<Vec<Task>, Failure> {
     let request = ListTasksRequest {
         job_id,
+        attempts: true,
         ..ListTasksRequest::default()
     };
 
@@ -414,7 +417,11 @@ async fn waiting(
     }
 
     let states = WAITING_TASK_STATES.map(i32::from).to_vec();
-    let request = ListTasksRequest { states, ..request };
+    let request = ListTasksRequest {
+        states,
+        attempts: false,
+        ..request
+    };
     let mut tasks = Vec::new();
     let mut pages = 0;
     let all = grid.jobs().each_page_of_tasks(request, |page| {

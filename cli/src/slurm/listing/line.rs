@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use cli_base::view::times::{Moment, between, moment};
 use jiff::Timestamp;
-use proto::v1::{Cause, Constraint, Dependency, Job, JobState, Resources, Task};
+use proto::v1::{Cause, Constraint, Dependency, Job, JobState, Resources, Task, TaskState};
 
 use super::super::state::{self, State};
 
@@ -35,7 +35,11 @@ pub enum Part {
 }
 
 impl Part {
-    pub(super) fn element(task: Task) -> Self {
+    pub(super) fn element(mut task: Task) -> Self {
+        // Attempts only stand in for a missing start time, and an array may have a million elements.
+        if task.state() != TaskState::Leased {
+            task.attempts = Vec::new();
+        }
         Self::Element(Box::new(task))
     }
 }
@@ -168,12 +172,23 @@ impl Line {
             .max(moment(self.job.not_before.or(begin)))
     }
 
-    /// When the job started, unless it is pending.
+    /// When the job started, unless it is pending. As in Slurm, a running job always has a start time.
     pub fn start_time(&self) -> Moment {
+        self.process_start_time().or_else(|| self.grant_time())
+    }
+
+    /// When the job's process started. Its worker stages the inputs first, and doesn't report a start at once.
+    fn process_start_time(&self) -> Moment {
         let start = self
             .task()
             .map_or(self.job.start_time, |task| task.start_time);
         moment(start).filter(|_| self.state() != state::PENDING)
+    }
+
+    /// When a running job got its worker.
+    fn grant_time(&self) -> Moment {
+        let attempt = self.task()?.attempts.last()?;
+        moment(attempt.create_time).filter(|_| self.state() == state::RUNNING)
     }
 
     /// When the job ended, if it has.
@@ -185,7 +200,7 @@ impl Line {
     /// How long the job has run.
     pub fn elapsed(&self) -> Duration {
         let end = self.end_time().unwrap_or_else(Timestamp::now);
-        self.start_time()
+        self.process_start_time()
             .map_or(Duration::ZERO, |start| between(start, end))
     }
 

@@ -5,7 +5,9 @@ use std::{collections::BTreeSet, fs};
 use e2e::{
     CommandLine, Grid, Options, Test,
     slurm::{self, Answers},
+    whole,
 };
+use rustix::process::{Pid, Signal, kill_process};
 
 pub const SETUP: &str = "millgrid slurm install ~/bin && millgrid queue create main";
 
@@ -123,6 +125,32 @@ fn an_element_has_a_number_that_every_command_takes() {
     assert_eq!(
         output.ok().stdout.replace(" by 0", ""),
         "1_7\n1\n1_7|CANCELLED\n"
+    );
+}
+
+#[test]
+fn a_running_job_has_a_start_time_before_its_worker_reports_one() {
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 3,
+        ..Options::default()
+    });
+    grid.shell(SETUP).ok();
+
+    // The worker can't stage the input while the object store is stopped.
+    grid.put("input", "text");
+    let store = Pid::from_raw(whole(&grid.process("s3"), "pid") as i32).unwrap();
+    kill_process(store, Signal::STOP).unwrap();
+    let output = grid.shell(
+        r#"set -e; for array in '' --array=0-1; do millgrid submit $array --in s3://dev/input -- true >&2; done
+        until [ "$(squeue -h -t R | wc -l)" = 3 ]; do sleep 0.05; done
+        { squeue -h -S i -o '%i|%S|%M'; sacct -X -n -P -s R -o JobID,Start; } | sed -E 's/[0-9-]{10}T[0-9:]{8}/TIME/'"#,
+    );
+    kill_process(store, Signal::CONT).unwrap();
+
+    assert_eq!(
+        output.ok().stdout,
+        "1|TIME|0:00\n2_0|TIME|0:00\n2_1|TIME|0:00\n1|TIME\n2_0|TIME\n2_1|TIME\n"
     );
 }
 
