@@ -74,6 +74,8 @@ pub(crate) struct Transition<'s> {
     changed_scopes: BTreeSet<Scope>,
     /// Jobs that may have reached their cost limit by a command, before [`Transition::settle`].
     costly_jobs: Vec<u64>,
+    /// Whether a command has metered, and has not yet looked for the tasks that overrun a budget.
+    may_have_overruns: bool,
 }
 
 /// Consecutive tasks of one job.
@@ -297,6 +299,7 @@ impl<'s> Transition<'s> {
             changed_tasks: Vec::new(),
             changed_scopes: BTreeSet::new(),
             costly_jobs: Vec::new(),
+            may_have_overruns: false,
         }
     }
 
@@ -319,6 +322,10 @@ impl<'s> Transition<'s> {
         self.state.requests.bound(self.state.most_request_ids());
 
         self.settle();
+        // This follows the command, so that raising a budget stops nothing.
+        if self.may_have_overruns {
+            self.stop_overruns();
+        }
         Ok(outcome)
     }
 

@@ -26,7 +26,7 @@
 //!   under shared limits, an allowance for children beyond a budget, and commands' own exit codes.
 //! - **11**: evictions that make room under a shared limit, and superseded results that stay readable for `job:` inputs.
 //!   Faults of workers' GPUs, and each attempt's use of its GPUs. Stall limits, the provenance of results, and dependencies
-//!   on any end but success. Exits that free a slot during the upload.
+//!   on any end but success. Exits that free a slot during the upload, and budget stops that no change of prices postpones.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
@@ -173,6 +173,8 @@ pub enum Feature {
     GpuUsage,
     /// Attempts may end as `stalled`, and the label `stall` of a session follows the release of its agent.
     Stalls,
+    /// A change of prices or budgets doesn't postpone the search for tasks that overrun a spent budget.
+    TimelyBudgetStops,
 }
 
 impl Feature {
@@ -237,6 +239,7 @@ impl Feature {
             | Self::ReadableSuperseded
             | Self::GpuFaults
             | Self::Stalls
+            | Self::TimelyBudgetStops
             | Self::GpuUsage => 11,
         }
     }

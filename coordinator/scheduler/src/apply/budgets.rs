@@ -169,7 +169,7 @@ impl Transition<'_> {
             let ordinals: Vec<u32> = job
                 .records
                 .iter()
-                .filter(|(_, record)| is_leased_and_not_stopping(record))
+                .filter(|(_, record)| keeps_spending(record))
                 .map(|(ordinal, _)| *ordinal)
                 .collect();
 
@@ -185,6 +185,8 @@ impl Transition<'_> {
     }
 }
 
-fn is_leased_and_not_stopping(record: &Record) -> bool {
-    record.lease().is_some_and(|lease| lease.kill.is_none())
+fn keeps_spending(record: &Record) -> bool {
+    record
+        .lease()
+        .is_some_and(|lease| lease.kill.is_none() && !lease.has_exited)
 }

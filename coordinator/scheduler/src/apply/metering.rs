@@ -252,6 +252,9 @@ impl Transition<'_> {
         self.state.meter.due_ms = None;
         self.meter_machines();
         self.meter_attempts();
+
+        // This replaces the scheduled metering, so it takes over that one's search.
+        self.may_have_overruns = self.state.has(Feature::TimelyBudgetStops);
     }
 
     /// Charges the grid's budgets for all machines, from their last metering up to now.

@@ -39,6 +39,7 @@ struct Findings {
 impl Transition<'_> {
     /// Stops the tasks that overrun a budget. All jobs must be settled.
     pub(in crate::apply) fn stop_overruns(&mut self) {
+        self.may_have_overruns = false;
         if !self.state.budgets.have_allowance() {
             return;
         }

@@ -29,6 +29,8 @@ impl Transition<'_> {
         };
         self.charge_until_exit(key, &lease, exited);
         self.state.free_slot(key, &lease);
+        self.state
+            .index_budgets_of_children(key.job_id, key.ordinal);
 
         self.events
             .push(Event::AttemptExited { session, key: *key });

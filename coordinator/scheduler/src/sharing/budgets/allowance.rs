@@ -71,7 +71,7 @@ impl State {
         }
     }
 
-    /// The job and the lease of the task that has submitted a job, if it has one. A later attempt may wait for what an
+    /// The job and the lease of the task that has submitted a job, until its exit. A later attempt may wait for what an
     /// earlier one submitted, and any node of a multi-node job for what another did.
     pub(crate) fn running_parent(&self, parent: &ParentTask) -> Option<(&Job, &Lease)> {
         let job = self.jobs.get(parent.job_id)?;
@@ -84,7 +84,8 @@ impl State {
         }
 
         if let Some(lease) = record.lease() {
-            return Some((job, lease));
+            // A task that only uploads its outputs waits for no child.
+            return (!lease.has_exited).then_some((job, lease));
         }
         if job.settings.nodes() == 0 {
             return None;
@@ -93,7 +94,7 @@ impl State {
         Some((job, lease))
     }
 
-    /// The unfinished jobs for which a task counts as the [`Self::running_parent`] while it has a lease.
+    /// The unfinished jobs for which a task counts as the [`Self::running_parent`] from its grant to its exit.
     pub(crate) fn children_of_task(&self, job_id: u64, ordinal: u32) -> impl Iterator<Item = u64> {
         let shares_children = self.nodes_of(job_id) > 0 && self.has(Feature::BoundedOverruns);
         let links = self.index_of(job_id, ordinal).map(|index| {
@@ -110,7 +111,7 @@ impl State {
             .map(|(.., child)| *child)
     }
 
-    /// Updates the jobs that a task has submitted, after it has got or lost a lease.
+    /// Updates the jobs that a task has submitted, after it has exited, or has got or lost a lease.
     pub(crate) fn index_budgets_of_children(&mut self, job_id: u64, ordinal: u32) {
         if self.budgets.is_empty() {
             return;

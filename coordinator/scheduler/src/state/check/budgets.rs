@@ -35,7 +35,7 @@ impl State {
                 job.records
                     .values()
                     .filter_map(|record| record.lease())
-                    .all(|lease| lease.kill.is_some())
+                    .all(|lease| lease.kill.is_some() || lease.has_exited)
             };
             holds(
                 "a job stops at its cost limit",
