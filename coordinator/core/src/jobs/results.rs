@@ -42,7 +42,7 @@ pub(crate) fn find(
     place_of(context.settings(), state, job).map(Response::ResultPlace)
 }
 
-/// Refuses to delete files that a job may still write or read, and puts the deletion into the audit log.
+/// Refuses to delete files that a job of their owner may still write or read, and puts the deletion into the audit log.
 pub(crate) fn allow_delete(
     context: &mut Context,
     history: &History,

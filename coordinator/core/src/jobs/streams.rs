@@ -274,7 +274,8 @@ fn propose(context: &mut Context, call: CallId, command: StreamJobs) -> bool {
         .is_ok()
 }
 
-/// A message's jobs are decided.
+/// Answers a message that has been applied. If it wasn't taken whole, the call ends: the stream is full if some of its
+/// jobs were decided, and forgotten if none were.
 pub(crate) fn decided(
     context: &mut Context,
     call: CallId,
