@@ -19,9 +19,10 @@ PATIENCE_SECONDS = 900
 def test_a_pool_goes_from_zero_to_five_and_back_across_a_killed_leader(account, laptop):
     ecs, quota = account.ecs, FARGATE["FARGATE_SPOT"]
     up = [*UP, "--no-test", "--pool", "burst=fargate-4cpu-16G:0..5:spot"]
-    account.quotas.values[quota] = 2
+    # A pool without a Spot quota becomes On-Demand, so a refusal needs both quotas to be too low.
+    account.quotas.values.update(dict.fromkeys(FARGATE.values(), 2))
     assert f"--service-code fargate --quota-code {quota}" in laptop.millgrid(*up, code=6)
-    account.quotas.values[quota] = 64
+    account.quotas.values.update(dict.fromkeys(FARGATE.values(), 64))
     (folder,) = re.findall(r"read and write (s3://\S+/)", laptop.millgrid(*up))
     assert "images" in laptop.terminal.run("millgrid submit --image debian -- true 2>&1 && millgrid explain last; true")
     assert not ecs.tasks
