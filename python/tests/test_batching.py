@@ -33,6 +33,7 @@ def test_instant_calls_share_tasks_after_a_wait_in_the_queue(
         (line,) = executor._lines.values()
         futures = [call.future for call in set(executor._open_calls)]
         until(lambda: len(line.probes) > line.min_probes > 0)
+        monkeypatch.setattr(calls, "QUEUED_PROBE_SECONDS", 60)
         go.touch()
 
         assert list(results) == list(range(600))

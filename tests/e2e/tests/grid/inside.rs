@@ -208,8 +208,10 @@ fn progress_is_shown_while_its_tasks_run() {
     until("an ended task counts no more", SHORT_TIMEOUT, || {
         grid.job(id)["progress"]["total"] == 50
     });
-    let listed = grid.millgrid(["ls", "--limit=1000"]).ok().stdout;
-    assert!(listed.contains("1/2 (70%)"), "{listed}");
+    until("`ls` counts the ended task", SHORT_TIMEOUT, || {
+        let listed = grid.millgrid(["ls", "--limit=1000"]).ok().stdout;
+        listed.contains("1/2 (70%)")
+    });
     grid.millgrid(["cancel", &job]).ok();
     waiting.output().exits(125);
     grid.millgrid(["progress", "1/2"])

@@ -133,8 +133,8 @@ fn check_rolling_restarts(grid: &Test) {
 /// Node 0 is silent from the start, and node 1 only after twice the limit.
 fn check_stall(grid: &Test) {
     let script = "[ $MILLGRID_NODE_RANK = 0 ] && exec sleep 600
-        for step in 1 2 3 4 5 6 7 8; do echo $step; sleep 1; done; echo last; exec sleep 600";
-    let id = grid.submit_shell(&["--nodes", "2", "--stall", "4s"], script);
+        for step in $(seq 12); do echo $step; sleep 1; done; echo last; exec sleep 600";
+    let id = grid.submit_shell(&["--nodes", "2", "--stall", "6s"], script);
 
     grid.fails(id, "stalled", SHORT_TIMEOUT);
     assert!(log(grid, id, 1).contains("last\n"));

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use e2e::{CommandLine, Grid, Options, eventually, text, whole};
+use e2e::{CommandLine, Grid, Options, eventually, text, until, whole};
 
 use crate::SHORT_TIMEOUT;
 
@@ -59,7 +59,7 @@ fn only_the_hung_task_of_a_sweep_is_retried_across_a_failover_and_an_agents_rest
 #[test]
 fn a_stalled_run_exits_with_124_and_its_log_says_what_it_was_doing() {
     Grid::shared()
-        .millgrid(["run", "--stall", "1s", "--", "sleep", "600"])
+        .millgrid(["run", "--stall", "4s", "--", "sleep", "600"])
         .exits(124)
         .complains(&["stopping this stalled task", "of CPU: sleep 600", "waiting"]);
 }
@@ -67,7 +67,7 @@ fn a_stalled_run_exits_with_124_and_its_log_says_what_it_was_doing() {
 #[test]
 fn a_stalled_task_has_time_to_save_its_checkpoint() {
     let grid = Grid::shared();
-    let options = ["--stall", "2s", "--retries", "1", "--checkpoint", "ckpt"];
+    let options = ["--stall", "6s", "--retries", "1", "--checkpoint", "ckpt"];
     let script = "trap 'echo saved > ckpt/state; exit 1' TERM
         [ {attempt} = 1 ] || exec cat ckpt/state
         echo trapped; sleep 600 & wait";
@@ -86,8 +86,7 @@ fn show_and_explain_name_a_straggler_without_any_option() {
     let straggler = eventually("a straggler with its figures", SHORT_TIMEOUT, || {
         let job = grid.job(id);
         let first = &job["stragglers"]["tasks"][0];
-        first["no_output_seconds"]
-            .is_number()
+        (job["tasks"]["succeeded"] == 3 && first["no_output_seconds"].is_number())
             .then(|| first.clone())
     });
     assert_eq!(whole(&straggler, "index"), 2);
@@ -96,10 +95,14 @@ fn show_and_explain_name_a_straggler_without_any_option() {
     let task = format!("{id}.2");
     for verb in ["show", "explain"] {
         for target in [&id.to_string(), &task] {
-            let screen = grid.millgrid([verb, target.as_str()]).ok().stdout;
-            assert!(
-                screen.contains(&format!("straggler {task} has run")),
-                "{screen}"
+            // A command leaves out the figures of a worker that answers slowly.
+            until(
+                &format!("`{verb} {target}` names it"),
+                SHORT_TIMEOUT,
+                || {
+                    let screen = grid.millgrid([verb, target.as_str()]).ok().stdout;
+                    screen.contains(&format!("straggler {task} has run"))
+                },
             );
         }
     }

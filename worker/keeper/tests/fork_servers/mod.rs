@@ -708,11 +708,17 @@ fn a_server_that_lies_gets_no_task_and_harms_none() {
     ] {
         let mut keeper = Keeper::start();
         let other = keeper.spawn_sleeping(1);
-        set(&mut keeper, format!("LIE = '{lie}'\n{LIAR}").leak());
+        set(
+            &mut keeper,
+            format!("print('up', flush=True)\nLIE = '{lie}'\n{LIAR}").leak(),
+        );
         let first = order(&keeper, 2, FORKED);
         keeper.send([Message::Spawn(first)]);
         keeper.exited(key(2));
-        until("its program is there", || !processes_of(&keeper).is_empty());
+        let log = keeper.directory().join("server.log");
+        until("its program has run", || {
+            fs::read_to_string(&log).is_ok_and(|text| text.starts_with("up"))
+        });
         until("it is given up", || processes_of(&keeper).is_empty());
         for job in 3..10 {
             let begun = Instant::now();

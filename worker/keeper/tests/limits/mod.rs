@@ -85,7 +85,7 @@ fn the_peak_of_a_long_task_is_that_of_all_its_processes_and_temporary_files() {
     let Some(mut keeper) = start() else { return };
     // Each `dd` holds its buffer while it waits to write. Nothing is left when the task ends.
     let script = "dd if=/dev/zero of=/tmp/f bs=1M count=32
-        for n in 1 2 3; do dd if=/dev/zero bs=16M count=1 | sleep 5 & done
+        for n in 1 2 3; do dd if=/dev/zero bs=16M count=1 | sleep 10 & done
         wait; rm /tmp/f";
 
     // Without a limit, version 1 gives a task no memory cgroup.

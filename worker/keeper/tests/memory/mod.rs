@@ -11,7 +11,7 @@ use super::{
 };
 
 const USER: u32 = 2_000_999_390;
-/// Each mode holds 100 MiB for five seconds, beside the interpreter's few.
+/// Each mode holds 100 MiB for ten seconds, beside the interpreter's few.
 const PROGRAM: &str = "
 import mmap, os, sys, time
 MIB = 1 << 20
@@ -40,7 +40,7 @@ elif mode == 'mapped':
 elif mode == 'deleted':
     own = b'x' * (100 * MIB)
     os.close(temporary_file(150))
-time.sleep(5)
+time.sleep(10)
 ";
 
 #[test]
