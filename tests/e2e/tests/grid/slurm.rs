@@ -5,9 +5,7 @@ use std::{collections::BTreeSet, fs};
 use e2e::{
     CommandLine, Grid, Options, Test,
     slurm::{self, Answers},
-    whole,
 };
-use rustix::process::{Pid, Signal, kill_process};
 
 pub const SETUP: &str = "millgrid slurm install ~/bin && millgrid queue create main";
 
@@ -137,16 +135,15 @@ fn a_running_job_has_a_start_time_before_its_worker_reports_one() {
     });
     grid.shell(SETUP).ok();
 
-    // The worker can't stage the input while the object store is stopped.
+    // The worker can't stage the input while the object store is paused.
     grid.put("input", "text");
-    let store = Pid::from_raw(whole(&grid.process("s3"), "pid") as i32).unwrap();
-    kill_process(store, Signal::STOP).unwrap();
+    grid.dev("pause", &["s3"]).ok();
     let output = grid.shell(
         r#"set -e; for array in '' --array=0-1; do millgrid submit $array --in s3://dev/input -- true >&2; done
         until [ "$(squeue -h -t R | wc -l)" = 3 ]; do sleep 0.05; done
         { squeue -h -S i -o '%i|%S|%M'; sacct -X -n -P -s R -o JobID,Start; } | sed -E 's/[0-9-]{10}T[0-9:]{8}/TIME/'"#,
     );
-    kill_process(store, Signal::CONT).unwrap();
+    grid.dev("resume", &["s3"]).ok();
 
     assert_eq!(
         output.ok().stdout,

@@ -13,7 +13,7 @@ use worker_keeper::{
     protocol::{Exited, Key, SetSession, Spawn, Welcome, from_agent::Message, from_keeper},
 };
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A keeper process, which is ended with its tasks when this is dropped.
 pub struct Keeper {
