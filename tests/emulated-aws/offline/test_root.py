@@ -214,6 +214,7 @@ def test_a_deployment_of_a_release_loses_nothing(terraform, aws, tmp_path, commi
     terraform(root.folder, released, "init")
     given = [f"-state={root.state}", f"-var-file={tmp_path}/inputs.tfvars.json"]
     terraform(root.folder, released, "apply", "-auto-approve", *given)
+    until("all coordinators are launched", lambda: len(aws.instances) == 3)
     instances = set(aws.instances)
     assert re.search(r"Resources: \d+ added, \d+ changed, 0 destroyed", applied := root.run("apply")), applied
     assert set(aws.instances) == instances
