@@ -103,7 +103,8 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         ports: ports_to_forward(args.forward, context),
         handles_signals: true,
     };
-    let mirror = Mirror::submit(prepared, options, context).await?;
+    let submit = Mirror::prepare(prepared, options, context).await?;
+    let mirror = submit.await?;
     let ended = mirror.follow(context).await?;
     fetch::at_end(args.fetch.as_deref(), &ended.job, ended.exit_code, context).await
 }

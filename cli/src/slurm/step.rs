@@ -359,8 +359,8 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
         ports: Vec::new(),
         handles_signals: false,
     };
-    let mirror = Mirror::submit(built, options, context).await?;
-    signals::follow(&mirror, quits_on_interrupt, context).await
+    let submit = Mirror::prepare(built, options, context).await?;
+    signals::submit_and_follow(submit, quits_on_interrupt, context).await
 }
 
 /// The options of the command line, and below them those of the environment.

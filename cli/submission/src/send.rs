@@ -31,11 +31,22 @@ const TASK_FILES_RULES: u32 = 10;
 
 /// Submits one job, after uploading what it refers to.
 pub async fn send(
-    mut prepared: PreparedJob,
+    prepared: PreparedJob,
     request_id: Option<String>,
     grid: &client::Grid,
     context: &Context,
 ) -> Result<Job, Failure> {
+    let request = upload_job(prepared, request_id, grid, context).await?;
+    submit(request, grid, context).await
+}
+
+/// Uploads what a job refers to, and returns the request for [`submit`]. No job exists yet.
+pub async fn upload_job(
+    mut prepared: PreparedJob,
+    request_id: Option<String>,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<SubmitJobRequest, Failure> {
     let may_be_repeat = request_id.is_some();
     let request_id = given_or_random(request_id)?;
 
@@ -55,10 +66,18 @@ pub async fn send(
     archives.upload(grid, context).await?;
     upload::upload(grid, prepared.chunks).await?;
 
-    let request = SubmitJobRequest {
+    Ok(SubmitJobRequest {
         request_id,
         spec: Some(prepared.spec.into()),
-    };
+    })
+}
+
+/// Submits a job whose files are uploaded.
+pub async fn submit(
+    request: SubmitJobRequest,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<Job, Failure> {
     let job = grid.jobs().submit(request).await?;
 
     costs::warn_of_budgets(&job.budget_warnings, context);

@@ -62,12 +62,12 @@ pub struct EndedJob {
 }
 
 impl Mirror {
-    /// Submits a job.
-    pub async fn submit(
+    /// Uploads a job's files, and returns the call that submits it. No job exists until that is awaited.
+    pub async fn prepare(
         mut prepared: PreparedJob,
         options: MirrorOptions,
         context: &Context,
-    ) -> Result<Self, Failure> {
+    ) -> Result<impl Future<Output = Result<Self, Failure>>, Failure> {
         let input = match options.input {
             TaskInput::Piped if !can_pass_stdin(&prepared.spec, context) => TaskInput::Empty,
             input => input,
@@ -81,14 +81,18 @@ impl Mirror {
         let listeners = Listener::bind_all(&options.ports, &grid).await?;
 
         let has_image = prepared.spec.image.is_some();
-        let job = send::send(prepared, options.request_id, &grid, context).await?;
-        Ok(Self {
-            job,
-            grid,
-            input,
-            listeners,
-            has_image,
-            handles_signals: options.handles_signals,
+        let handles_signals = options.handles_signals;
+        let request = send::upload_job(prepared, options.request_id, &grid, context).await?;
+
+        Ok(async move {
+            Ok(Self {
+                job: send::submit(request, &grid, context).await?,
+                grid,
+                input,
+                listeners,
+                has_image,
+                handles_signals,
+            })
         })
     }
 

@@ -1,6 +1,6 @@
 //! The signals that end an `srun` outside a job, and its job with it. The rules and exit codes are those of Slurm 22.05.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use cli_base::{
     connection::context::{self, Context},
@@ -15,6 +15,8 @@ use crate::commands::{run::mirror::Mirror, wait};
 const SECOND_INTERRUPT: Duration = Duration::from_secs(1);
 /// The timeout of the question whether the job has started.
 const STATE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest wait for a submit's answer after a signal. It allows for a change of leader.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait for a cancelled job's end.
 const END_TIMEOUT: Duration = Duration::from_secs(32);
 
@@ -29,15 +31,60 @@ enum Abort {
     Killed,
 }
 
-/// Follows a job to its end, or cancels it after a signal; returns `srun`'s exit code. With `quits_on_interrupt`, one
-/// Ctrl-C is enough.
-pub async fn follow(
-    mirror: &Mirror,
+/// Submits a job and follows it to its end, or cancels it after a signal; returns `srun`'s exit code. With
+/// `quits_on_interrupt`, one Ctrl-C is enough.
+pub async fn submit_and_follow(
+    submit: impl Future<Output = Result<Mirror, Failure>>,
     quits_on_interrupt: bool,
     context: &Context,
 ) -> Result<u8, Failure> {
     let mut signals = Signals::new(&[libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM])?;
 
+    let mut submit = pin!(submit);
+    tokio::select! {
+        mirror = &mut submit => follow(&mirror?, signals, quits_on_interrupt, context).await,
+        _ = signals.any() => withdraw(submit, signals).await,
+    }
+}
+
+/// Ends an `srun` that got a signal during its submit. The grid may have the job already, and only the answer names it.
+async fn withdraw(
+    submit: impl Future<Output = Result<Mirror, Failure>>,
+    mut signals: Signals,
+) -> Result<u8, Failure> {
+    tell!("srun: waiting for the grid's answer, to cancel the job");
+    let answer = tokio::select! {
+        answer = timeout(ANSWER_TIMEOUT, submit) => answer.ok(),
+        () = next_interrupt(&mut signals) => None,
+    };
+
+    match answer {
+        Some(mirror) => revoke(&mirror?).await,
+        None => Err(
+            Failure::local("the grid didn't answer, so the job may still run")
+                .hint("look for it with `squeue --me`, and cancel it with `scancel`"),
+        ),
+    }
+}
+
+/// Waits for Ctrl-C. Other signals often come twice, from a closing terminal and its shell, for example.
+async fn next_interrupt(signals: &mut Signals) {
+    while signals.any().await != libc::SIGINT {}
+}
+
+/// Cancels a job that isn't known to have started.
+async fn revoke(mirror: &Mirror) -> Result<u8, Failure> {
+    cancel(mirror).await?;
+    tell!("srun: Job allocation {} has been revoked", mirror.job.id);
+    Ok(1)
+}
+
+async fn follow(
+    mirror: &Mirror,
+    mut signals: Signals,
+    quits_on_interrupt: bool,
+    context: &Context,
+) -> Result<u8, Failure> {
     let following = async { mirror.follow(context).await.map(|ended| ended.exit_code) };
     // A hang-up also breaks the output, so the signal must be seen first.
     let abort = tokio::select! {
@@ -46,20 +93,18 @@ pub async fn follow(
         ended = following => return ended_or_cancelled(mirror, ended).await,
     };
 
-    let id = mirror.job.id;
-    cancel(mirror).await?;
     if abort == Abort::Unstarted {
-        tell!("srun: Job allocation {id} has been revoked");
-        return Ok(1);
+        return revoke(mirror).await;
     }
 
+    cancel(mirror).await?;
     tell!("srun: forcing job termination");
     tell!(
         "srun: Job step aborted: Waiting up to {} seconds for job step to finish.",
         END_TIMEOUT.as_secs()
     );
     tokio::select! {
-        _ = timeout(END_TIMEOUT, wait::for_job(&mirror.grid, id, |_| {})) => {}
+        _ = timeout(END_TIMEOUT, wait::for_job(&mirror.grid, mirror.job.id, |_| {})) => {}
         _ = signals.any() => {}
     }
 

@@ -1,5 +1,13 @@
 //! Signals to `srun` outside a job. The exit codes and messages are those of Slurm 22.05.
 
+use std::{
+    io::{self, Read, Write},
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+    thread,
+    time::Duration,
+};
+
 use e2e::{CommandLine, Grid, Options, text};
 
 use crate::{SHORT_TIMEOUT, slurm};
@@ -42,4 +50,64 @@ fn a_signal_to_srun_ends_its_job() {
         let ended = grid.wait_for_end(id, SHORT_TIMEOUT);
         assert_eq!(text(&ended, "state"), "cancelled", "{script}");
     }
+}
+
+#[test]
+fn a_signal_before_the_answer_to_the_submit_cancels_the_job() {
+    let grid = Grid::start(Options {
+        workers: 0,
+        ..Options::default()
+    });
+    grid.shell(slurm::SETUP).ok();
+    let (endpoint, answers) = relay_without_answers(&grid);
+
+    let script = format!("echo $$ > pid; MILLGRID_ENDPOINT={endpoint} exec srun true 2>&1");
+    let grid: &Grid = &grid;
+    let ended = thread::scope(|scope| {
+        let srun = scope.spawn(|| grid.shell(&script));
+
+        let mut is_signalled = false;
+        while !srun.is_finished() {
+            let Ok((mut client, bytes)) = answers.recv_timeout(Duration::from_millis(50)) else {
+                continue;
+            };
+            if !is_signalled && grid.millgrid(["show", "1"]).code == 0 {
+                grid.shell("kill -TERM $(< pid)").ok();
+                is_signalled = true;
+            }
+            // The client may have gone.
+            let _ = client.write_all(&bytes);
+        }
+        srun.join().unwrap()
+    });
+
+    let said = ended.exits(1).stdout;
+    assert!(said.contains("Job allocation 1 has been revoked"), "{said}");
+    assert_eq!(text(&grid.job(1), "state"), "cancelled");
+}
+
+/// The URL of a relay to a coordinator, and the pieces of its answers, which the caller must write to their clients.
+fn relay_without_answers(grid: &Grid) -> (String, mpsc::Receiver<(TcpStream, Vec<u8>)>) {
+    let endpoints = grid.variable("MILLGRID_ENDPOINT");
+    let coordinator = endpoints.rsplit('/').next().unwrap().to_owned();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+
+    let (sender, answers) = mpsc::channel();
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let mut server = TcpStream::connect(&coordinator).unwrap();
+            let [mut from, mut to] = [&client, &server].map(|end| end.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+
+            let sender = sender.clone();
+            thread::spawn(move || {
+                let mut buffer = vec![0; 64 << 10];
+                while let Ok(length @ 1..) = server.read(&mut buffer) {
+                    let _ = sender.send((client.try_clone().unwrap(), buffer[..length].to_vec()));
+                }
+            });
+        }
+    });
+    (url, answers)
 }
