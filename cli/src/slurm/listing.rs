@@ -23,8 +23,8 @@ use cli_base::{
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use proto::v1::{
-    ExplainJobRequest, GetCallerRequest, IndexRange, Job, JobState, ListJobsRequest,
-    ListTasksRequest, Task, TaskState,
+    ExplainJobRequest, GetCallerRequest, GetHistoryRequest, IndexRange, Job, JobState,
+    ListJobsRequest, ListTasksRequest, Task, TaskState,
 };
 use submission::sbatch::{self, OptionError, getopt::ParsedArgs};
 use tonic::Code;
@@ -42,8 +42,10 @@ const PENDING_PAGES: usize = 20;
 const EXPLAINED_JOBS: usize = 20;
 /// The most jobs that are fetched to see whether a dependency is fulfilled; the others count as unfulfilled.
 const CHECKED_DEPENDENCIES: usize = 1000;
-/// Ended jobs are searched among those submitted up to this long before the requested time.
+/// The history is searched for jobs that were submitted up to this long before the requested time.
 const MAX_LOOKBACK: Duration = Duration::from_secs(2 * 86_400);
+/// The first version of the rules whose coordinators know `ListJobsRequest.ended_after`.
+const ENDED_AFTER_RULES: u32 = 11;
 /// The label of an array with one element, which nothing else tells from a plain job.
 pub const ARRAY_LABEL: &str = "slurm_array";
 
@@ -232,22 +234,45 @@ async fn jobs(
     let mut found = grid.jobs().list_up_to(request(ACTIVE_STATES), None).await?;
 
     if filter.states.any_ended() {
-        let earliest_submit = filter.ended_since.checked_sub(MAX_LOOKBACK).ok();
-        let request = ListJobsRequest {
-            created_after: earliest_submit.map(proto_time),
-            ..request(FINAL_STATES)
-        };
-        let ended = grid.jobs().list_up_to(request, None).await?;
-
-        let is_recent =
-            |job: &Job| moment(job.end_time).is_none_or(|end| end >= filter.ended_since);
-        found.extend(ended.into_iter().filter(is_recent));
+        found.extend(ended_jobs(grid, request(FINAL_STATES), filter.ended_since).await?);
     }
 
     found.sort_by_key(|job| job.id);
-    // A job that ended between the two listings is in both.
+    // A job may be in several listings.
     found.dedup_by_key(|job| job.id);
     Ok(found.into_iter().map(|job| (job, Vec::new())).collect())
+}
+
+/// The jobs that ended at `since` or later, some of them twice.
+async fn ended_jobs(
+    grid: &client::Grid,
+    request: ListJobsRequest,
+    since: Timestamp,
+) -> Result<Vec<Job>, Failure> {
+    let history = grid.jobs().history(GetHistoryRequest {}).await?;
+    let mut jobs = Vec::new();
+
+    // An older coordinator would ignore the end time, and list every job that it ever ran.
+    let filters_by_end = history.rules_version >= ENDED_AFTER_RULES;
+    if filters_by_end {
+        let by_end_time = ListJobsRequest {
+            ended_after: Some(proto_time(since)),
+            ..request.clone()
+        };
+        jobs.extend(grid.jobs().list_up_to(by_end_time, None).await?);
+    }
+
+    // Only a search by submit time covers the history.
+    if history.segments > 0 || !filters_by_end {
+        let by_submit_time = ListJobsRequest {
+            created_after: since.checked_sub(MAX_LOOKBACK).ok().map(proto_time),
+            ..request
+        };
+        jobs.extend(grid.jobs().list_up_to(by_submit_time, None).await?);
+    }
+
+    jobs.retain(|job| moment(job.end_time).is_none_or(|end| end >= since));
+    Ok(jobs)
 }
 
 /// Those of the selected jobs that exist.

@@ -46,6 +46,8 @@ pub struct JobFilter {
     pub labels: BTreeMap<String, String>,
     /// Only jobs accepted at this time or later, milliseconds since the Unix epoch.
     pub created_after_ms: Option<i64>,
+    /// Only jobs that ended at this time or later, and aren't in the history.
+    pub ended_after_ms: Option<i64>,
     /// Only jobs whose name contains this text, once its ASCII letters are in lower case.
     pub name_contains: Option<String>,
     /// Only jobs of which this worker holds an attempt.

@@ -188,6 +188,40 @@ fn a_job_that_is_larger_than_a_segment_is_read_back_whole() {
 }
 
 #[test]
+fn a_list_by_end_time_finds_old_jobs_without_reading_the_history() {
+    let mut grid = Grid::new();
+    for _ in 0..2_100 {
+        grid.submit(1);
+    }
+    grid.run(2, 1, 1);
+    grid.cut();
+    grid.apply(C::SettleSegments(SettleSegments { through: 1 }));
+    assert_eq!(grid.state.moved_jobs(), 1);
+
+    // The ids lie on both sides of the borders between shards.
+    let recent = [2_100, 2_049, 2_048, 1_025, 1_024, 1_023, 1];
+    grid.run(3, 1, 1);
+    for job in recent {
+        grid.run(job, 1, 1);
+    }
+
+    let first_end = grid.state.job(recent[0]).unwrap().end_time.unwrap();
+    let filter = JobFilter {
+        ended: true,
+        ended_after_ms: Some(first_end.seconds * 1_000 + i64::from(first_end.nanos / 1_000_000)),
+        ..JobFilter::default()
+    };
+    let first_page = grid.state.jobs(&filter, None, 1);
+    let pages = std::iter::successors(Some(first_page), |page| {
+        assert_eq!(page.missing, None);
+        Some(grid.state.jobs(&filter, Some(page.next?), 1))
+    });
+
+    let listed = pages.flat_map(|page| page.jobs).map(|job| job.id);
+    assert_eq!(listed.collect::<Vec<_>>(), recent);
+}
+
+#[test]
 fn a_list_ends_at_what_is_not_at_hand() {
     let mut grid = Grid::new();
     for _ in 0..5 {

@@ -437,6 +437,7 @@ pub(crate) fn job_filter(
         queue: request.queue.clone(),
         labels: request.labels.clone(),
         created_after_ms: request.created_after.as_ref().map(wall_ms),
+        ended_after_ms: request.ended_after.as_ref().map(wall_ms),
         name_contains: filter_text("name_contains", &request.name_contains)?
             .map(|text| text.to_ascii_lowercase()),
         worker: filter_text("worker", &request.worker)?,

@@ -171,7 +171,7 @@ fn counts_and_lists_agree_for_every_filter_and_caller() {
         states: states.iter().map(|state| *state as i32).collect(),
         ..all.clone()
     };
-    let table: [(v1::ListJobsRequest, &[u64], &[u64]); 8] = [
+    let table: [(v1::ListJobsRequest, &[u64], &[u64]); 9] = [
         (
             in_states(&[v1::JobState::Queued, v1::JobState::Running]),
             &[2, 1],
@@ -207,6 +207,14 @@ fn counts_and_lists_agree_for_every_filter_and_caller() {
             },
             &[2, 1],
             &[2],
+        ),
+        (
+            v1::ListJobsRequest {
+                ended_after: Some(Default::default()),
+                ..all.clone()
+            },
+            &[3],
+            &[3],
         ),
         (
             v1::ListJobsRequest {

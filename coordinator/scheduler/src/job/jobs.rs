@@ -328,6 +328,19 @@ impl Jobs {
         runs.into_iter().rev().flat_map(|run| run.rev())
     }
 
+    /// The ids of the jobs in the state that are less than `below`, from the highest downwards.
+    pub fn ids_here_below(&self, below: u64) -> impl Iterator<Item = u64> {
+        let shards = self.shards.iter().take(below as usize / SHARD + 1);
+        let ids = shards.enumerate().flat_map(|(number, shard)| {
+            let places = shard.jobs.iter().enumerate();
+            places
+                .filter(|(_, job)| job.is_some())
+                .map(move |(position, _)| (number * SHARD + position) as u64 + 1)
+        });
+
+        ids.rev().skip_while(move |id| *id >= below)
+    }
+
     fn next_shard(&mut self) -> &mut Shard {
         if self.len.is_multiple_of(SHARD as u64) {
             self.shards.push(Arc::new(Shard {

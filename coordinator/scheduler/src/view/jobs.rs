@@ -176,6 +176,10 @@ impl State {
                 limit,
             );
         }
+        if filter.ended_after_ms.is_some() {
+            // A job of any age may have ended lately, so a search of the history would have to read all of it.
+            return self.page(self.jobs.ids_here_below(below), filter, limit);
+        }
         if wants_ended(filter) {
             return self.page(self.jobs.numbers_below(below), filter, limit);
         }
@@ -266,6 +270,9 @@ pub(super) fn matches(filter: &JobFilter, job: &Job) -> bool {
             .as_ref()
             .is_none_or(|sight| sight.includes(&settings.owner, &settings.queue))
         && (filter.states.is_empty() || filter.states.contains(&job.state()))
+        && filter
+            .ended_after_ms
+            .is_none_or(|after| job.ended_ms.get().is_some_and(|end| end >= after))
         && (filter.queue.is_empty() || *filter.queue == *settings.queue)
         && filter
             .labels

@@ -152,6 +152,31 @@ fn a_running_job_has_a_start_time_before_its_worker_reports_one() {
 }
 
 #[test]
+fn sacct_lists_each_ended_job_once_before_and_after_some_move_to_the_history() {
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
+    grid.shell(SETUP).ok();
+    for _ in 0..3 {
+        grid.shell("sbatch --wait --wrap true").ok();
+    }
+
+    let listed = || {
+        grid.shell("sacct -X -n -P -S now-3600 -o JobID")
+            .ok()
+            .stdout
+    };
+    assert_eq!(listed(), "1\n2\n3\n");
+
+    grid.shell("millgrid cluster history --keep-jobs 0").ok();
+    e2e::until("two jobs are in the history", crate::SHORT_TIMEOUT, || {
+        grid.shell("millgrid cluster history -o json").ok().json()["moved_jobs"] == 2
+    });
+    assert_eq!(listed(), "1\n2\n3\n");
+}
+
+#[test]
 fn partitions_features_and_nodes_choose_the_worker() {
     let grid = Grid::start(Options {
         workers: 2,
