@@ -42,8 +42,9 @@ pub async fn submit_and_follow(
 
     let mut submit = pin!(submit);
     tokio::select! {
-        mirror = &mut submit => follow(&mirror?, signals, quits_on_interrupt, context).await,
+        biased;
         _ = signals.any() => withdraw(submit, signals).await,
+        mirror = &mut submit => follow(&mirror?, signals, quits_on_interrupt, context).await,
     }
 }
 

@@ -61,7 +61,7 @@ fn a_signal_before_the_answer_to_the_submit_cancels_the_job() {
     grid.shell(slurm::SETUP).ok();
     let (endpoint, answers) = relay_without_answers(&grid);
 
-    let script = format!("echo $$ > pid; MILLGRID_ENDPOINT={endpoint} exec srun true 2>&1");
+    let script = format!("echo $$ > pid; MILLGRID_ENDPOINT={endpoint} exec srun true 2> said");
     let grid: &Grid = &grid;
     let ended = thread::scope(|scope| {
         let srun = scope.spawn(|| grid.shell(&script));
@@ -72,7 +72,10 @@ fn a_signal_before_the_answer_to_the_submit_cancels_the_job() {
                 continue;
             };
             if !is_signalled && grid.millgrid(["show", "1"]).code == 0 {
-                grid.shell("kill -TERM $(< pid)").ok();
+                grid.shell(
+                    "kill -TERM $(< pid); until grep -q 'to cancel' said; do sleep 0.05; done",
+                )
+                .ok();
                 is_signalled = true;
             }
             // The client may have gone.
@@ -81,7 +84,8 @@ fn a_signal_before_the_answer_to_the_submit_cancels_the_job() {
         srun.join().unwrap()
     });
 
-    let said = ended.exits(1).stdout;
+    ended.exits(1);
+    let said = grid.shell("cat said").ok().stdout;
     assert!(said.contains("Job allocation 1 has been revoked"), "{said}");
     assert_eq!(text(&grid.job(1), "state"), "cancelled");
 }
