@@ -88,6 +88,10 @@ pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
             broken: modules::cli_layers(&sources),
         },
         Finding {
+            rule: "the agent's modules import only from lower layers",
+            broken: modules::agent_layers(&sources),
+        },
+        Finding {
             rule: "packages optimise every crate, and `release` every hot one",
             broken: profiles::unoptimised(&sources)?,
         },

@@ -1,9 +1,15 @@
 //! The worker's configuration: its keys, the checks of their values, and the checked result.
 
+pub(crate) mod certificate;
 pub mod check;
 pub mod container;
 mod downloads;
+pub(crate) mod images;
+pub(crate) mod joining;
 pub(crate) mod keys;
+#[cfg_attr(not(feature = "aws"), path = "config/log_group/absent.rs")]
+mod log_group;
+mod sandbox;
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -14,15 +20,15 @@ use proto::v1::Capacity;
 
 use crate::machine::gpus::Inventory;
 pub use crate::{
-    image::{EcrRule, Mirror, MountRule, Settings as ImageSettings},
-    isolation::{
-        accounts::AccountNames,
-        sandbox::{Mode as SandboxMode, SandboxSettings},
-        task_user::closed_above,
-        users::TaskUsers,
+    config::{
+        images::{
+            Settings as ImageSettings, ecr_rule::EcrRule, mirror::Mirror, mount_rule::MountRule,
+        },
+        keys::Mode as SandboxMode,
+        sandbox::SandboxSettings,
     },
-    logs::cloudwatch::group as log_group,
     parameters::Parameters,
+    unix_users::{accounts::AccountNames, range::TaskUsers},
 };
 
 /// A configuration that can be used.

@@ -40,40 +40,41 @@ use bytes::Bytes;
 use sd_notify::NotifyState;
 use tokio::{
     runtime::Handle,
-    sync::{mpsc, oneshot},
+    sync::mpsc,
     task::AbortHandle,
     time::{Interval, MissedTickBehavior, sleep},
 };
-use worker_core::{AttemptError, Core, Input, Key};
-use worker_keeper::{
-    boottime_ms,
-    protocol::{self, Welcome},
-};
+use worker_core::{Core, Input, Key};
+use worker_keeper::{boottime_ms, protocol};
 
 use crate::{
     attempt::{
-        cleanup::Sweeper, destinations::Destinations, exec::Execs, launch::Launcher,
-        prefetch::Prefetch, prepare::Ready, record::Record, task_proxy,
+        cleanup::Sweeper, destinations::Destinations, exec::Execs, prefetch::Prefetch,
+        record::Record,
     },
+    cloudwatch::TaskLogs,
     config::Config,
     container::OomKills,
-    credentials::{RunningAttempt, TaskCredentials},
+    credentials::TaskCredentials,
     environment::Environments,
+    event::{Admission, Event},
     image::Images,
-    isolation::{accounts::Accounts, users::Users},
+    isolation::users::Users,
     keeper::Keeper,
-    logs::{cloudwatch::TaskLogs, spools::Spools, unstored::UnstoredLogs},
-    machine::{self, disks::Disks, gpus::watch::Reading, headroom::Headroom},
+    launch::Launcher,
+    logs::{spools::Spools, unstored::UnstoredLogs},
+    machine::{self, disks::Disks, headroom::Headroom},
     node::Programs,
+    outage::progress::StagingTracker,
     session::{
         blobs::Blobs, connection::Coordinators, session_record::SessionRecord, stream::Stream,
     },
     stage::{
         Stage,
+        input::spare_space::SpareSpace,
         logs::{Leftover, LogUploads},
-        progress::StagingTracker,
-        spare_space::SpareSpace,
     },
+    unix_users::accounts::Accounts,
 };
 
 /// The interval between checks of free memory.
@@ -82,43 +83,6 @@ const MACHINE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Events taken at once.
 const EVENTS: usize = 1_024;
-
-/// An event from another asynchronous task of this process.
-#[derive(Debug)]
-pub enum Event {
-    /// An input that goes to the core unchanged.
-    Input(Input),
-    /// An attempt's preparation is done.
-    Prepared(Key, Result<Ready, AttemptError>),
-    /// The keeper was found, or started.
-    Keeper(Keeper, Welcome),
-    /// The logs of these attempts are on S3.
-    LogsSafe(Vec<Key>),
-    /// A task makes a call to the grid.
-    TaskCalls(Key, task_proxy::Admission),
-    /// A task asks for credentials. The sender is dropped if its attempt has ended.
-    FindRunning(Key, oneshot::Sender<RunningAttempt>),
-    /// The home of this user has to give way on a nearly full disk.
-    LargeHome(u32),
-    /// The driver was asked about the cards.
-    Gpus(Reading),
-    /// The machine is taken back.
-    SpotNotice {
-        /// The machine's termination time: milliseconds since the Unix epoch.
-        gone_ms: i64,
-    },
-}
-
-impl Event {
-    /// Whether a task still waits for the answer.
-    fn is_awaited(&self) -> bool {
-        match self {
-            Self::TaskCalls(_, answer) => !answer.is_closed(),
-            Self::FindRunning(_, answer) => !answer.is_closed(),
-            _ => false,
-        }
-    }
-}
 
 struct Agent {
     config: Config,

@@ -12,13 +12,13 @@ use tokio::{net::TcpListener, runtime::Handle};
 use worker_core::Key;
 use worker_keeper::protocol;
 
-pub use self::endpoint::{Endpoint, RunningAttempt};
+pub use self::endpoint::Endpoint;
 use crate::{
-    attempt::launch::Launch,
     config::{
         Config,
         keys::{CredentialsMode, Network},
     },
+    launch::Launch,
 };
 
 const URL: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";

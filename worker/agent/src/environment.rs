@@ -35,23 +35,16 @@ use self::{
     store::{Contents, Store},
 };
 use crate::{
-    attempt::{
-        cleanup::STDERR,
-        launch::Launch,
-        prepare::{self, AttemptPaths},
-    },
     config::Config,
-    files,
+    failure, files,
     image::Pulled,
     isolation::task_user::TaskUser,
+    launch::{Launch, paths::AttemptPaths},
+    layout::{ENVIRONMENTS, STDERR},
+    outage::progress,
     session::blobs::Blobs,
-    stage::{Stage, progress},
+    stage::Stage,
 };
-
-/// Below the state directory: a directory for each environment.
-pub const FOLDER: &str = "environments";
-/// The variable that names a task's copy of its project.
-pub const PROJECT_VARIABLE: &str = "MILLGRID_PROJECT";
 
 /// A failed build is reported for this long to the other tasks of its job, instead of being repeated.
 const JOB_FAILURE: Duration = Duration::from_secs(600);
@@ -161,7 +154,7 @@ impl Environments {
             .labels
             .insert(proto::archives::LABEL.to_owned(), "on".to_owned());
         let (steps, received) = mpsc::unbounded_channel();
-        let store = Store::open(config.state_dir.join(FOLDER))?;
+        let store = Store::open(config.state_dir.join(ENVIRONMENTS))?;
         let state_dir = config.state_dir.clone();
         let (requests, building, uncompiled) = Default::default();
         Ok((
@@ -254,7 +247,7 @@ impl Environments {
         launch: &Launch,
     ) -> Result<Arc<Environment>, BuildError> {
         let build = Build::unpack(self, request).await?;
-        let unreadable = |error| prepare::system("read the project", &error);
+        let unreadable = |error| failure::system("read the project", &error);
         let project = build.project();
         let definition = blocking(move || definition::of_project(settings, &project))
             .await
@@ -303,7 +296,7 @@ impl Environments {
         let owner = &request.task.job.owner;
         let seconds = started.elapsed().as_secs();
         tracing::info!(attempt = %request.task.key, owner, seconds, "built a Python environment");
-        Ok(kept.map_err(|error| prepare::system("keep the Python environment", &error))?)
+        Ok(kept.map_err(|error| failure::system("keep the Python environment", &error))?)
     }
 
     fn last_result(&self, request: blake3::Hash) -> Arc<AsyncMutex<LastResult>> {

@@ -223,6 +223,23 @@ fn take(file: File) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
+/// The nearest ancestor of a path that other users can't traverse.
+pub fn closed_above(place: &Path) -> Option<&Path> {
+    let is_open = |folder: &Path| fs::metadata(folder).is_ok_and(|found| found.mode() & 0o001 != 0);
+    place.ancestors().skip(1).find(|folder| !is_open(folder))
+}
+
+/// Removes the project's own file or link at a path, if there is one. What can't be removed fails the write that follows.
+pub fn make_way(work: &Path, path: &str) {
+    let full_path = work.join(path);
+    if let Some(parent) = full_path.parent()
+        && let Some(name) = full_path.file_name()
+        && let Ok(directory) = directory(parent)
+    {
+        let _ = rustix::fs::unlinkat(directory, name, rustix::fs::AtFlags::empty());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

@@ -6,12 +6,11 @@
 
 mod account;
 mod archive;
-mod audience;
 mod ecr;
 mod error;
+pub(crate) mod gpu_driver;
 mod layer;
 mod manifest;
-mod mirror;
 mod modes;
 mod mounts;
 mod process;
@@ -36,20 +35,17 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
-use millgrid_http::download::Downloader;
 use proto::image::{Digest, LABEL};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use worker_keeper::protocol;
 
 use crate::{
-    config::Config,
-    isolation::{fixed_path::FIXED, sandbox},
-    machine::gpu_driver::{self, GpuDriver},
+    config::{Config, MountRule},
+    isolation::sandbox,
+    launch::fixed_path::FIXED,
 };
-pub use ecr::EcrRule;
 use error::ImageError;
-pub use mirror::Mirror;
-pub use mounts::MountRule;
+use gpu_driver::GpuDriver;
 use registry::Registries;
 pub use request::ImageRequest;
 use resolution_cache::ResolutionCache;
@@ -59,21 +55,6 @@ pub use unpacker::serve as unpack;
 
 /// Layers that are unpacked at one time; each may need 128 MiB for zstd's window.
 const UNPACKING: usize = 2;
-
-/// The configuration of images.
-#[derive(Debug, Clone, Default)]
-pub struct Settings {
-    /// The bound of the store; absent: a third of its disk.
-    pub store_mib: Option<u64>,
-    /// The way to registries: the proxy, and those that may be reached at private addresses or without TLS.
-    pub downloader: Downloader,
-    /// The mirrors of registries.
-    pub mirrors: Vec<Mirror>,
-    /// The repositories that jobs may pull with the worker's IAM role.
-    pub ecr_rules: Vec<EcrRule>,
-    /// The directories that jobs may mount.
-    pub mounts: Vec<MountRule>,
-}
 
 /// The images of this worker.
 pub struct Images {

@@ -5,15 +5,21 @@
 #![cfg_attr(not(feature = "aws"), allow(dead_code))]
 
 mod attempt;
+#[cfg_attr(not(feature = "aws"), path = "cloudwatch/absent.rs")]
+mod cloudwatch;
 mod config;
 mod container;
 mod core_loop;
 mod credentials;
 mod environment;
+mod event;
+mod failure;
 mod files;
 mod image;
 mod isolation;
 mod keeper;
+mod launch;
+mod layout;
 mod logs;
 mod machine;
 mod node;
@@ -24,5 +30,6 @@ mod recent;
 mod session;
 mod stage;
 mod state_dir;
+mod unix_users;
 
 pub use program::main;

@@ -1,7 +1,5 @@
-//! The output of running tasks: local spools, and the copy for CloudWatch Logs.
+//! The output of running tasks, in local spools.
 
-#[cfg_attr(not(feature = "aws"), path = "logs/cloudwatch/absent.rs")]
-pub(crate) mod cloudwatch;
 pub(crate) mod spools;
 pub(crate) mod unstored;
 mod wakeups;

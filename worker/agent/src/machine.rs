@@ -1,7 +1,6 @@
 //! The resources of this machine.
 
 pub(crate) mod disks;
-pub(crate) mod gpu_driver;
 pub(crate) mod gpus;
 pub(crate) mod headroom;
 pub(crate) mod pythons;

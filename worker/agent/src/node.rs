@@ -32,12 +32,10 @@ use walkdir::WalkDir;
 use worker_keeper::{TaskIds, protocol::TaskIsolation};
 
 use crate::{
-    attempt::{
-        cleanup::{STDERR, WORK},
-        launch::Launch,
-    },
     files,
     isolation::task_user::Rights,
+    launch::Launch,
+    layout::{STDERR, WORK},
 };
 pub use network::Place;
 pub use programs::Programs;
@@ -71,7 +69,7 @@ impl Node<'_> {
     }
 
     /// Writes the node's files, and adds them and its variables to the launch. `isolation` must be given only if the task will
-    /// see its directory at the [fixed path](crate::isolation::fixed_path).
+    /// see its directory at the [fixed path](crate::launch::fixed_path).
     pub fn set_up(
         &self,
         programs: &Programs,

@@ -6,6 +6,8 @@
 //!
 //! *Invariant*: once one wait under a limit has given up, all others under it do too, so timeouts don't add up.
 
+pub(crate) mod progress;
+
 use std::{sync::Arc, time::Duration};
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
@@ -13,8 +15,6 @@ use tokio::{
     sync::watch,
     time::{Instant, timeout},
 };
-
-use crate::stage::progress;
 
 /// The timeout outside any [`Limit`], for background work such as cleanup and streaming, on which no attempt depends.
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(60);

@@ -8,15 +8,16 @@ use millgrid_config::log::{self, EnvFilter, LogFormat};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
-    config::{Config, check, container::InitSettings, keys::Keys},
+    config::{
+        Config, certificate, check,
+        container::InitSettings,
+        joining::{self, JoinCredentials},
+        keys::Keys,
+    },
     container::{environment, init},
     core_loop,
     machine::gpus::Inventory,
-    session::{
-        certificate,
-        joining::{self, JoinCredentials},
-    },
-    stage,
+    stage::store::memory,
 };
 
 /// The exit code for an invalid configuration.
@@ -124,7 +125,7 @@ fn run(config: Config, credentials: Option<JoinCredentials>) -> ExitCode {
 /// Runs the agent until a signal stops it, or it can't go on. `renewal` keeps the certificate fresh; it is started once the
 /// state directory is this agent's.
 fn serve(config: Config, renewal: impl Future<Output = ()> + Send + 'static) -> anyhow::Result<()> {
-    stage::memory::return_large_buffers();
+    memory::return_large_buffers();
     // One thread decides and carries the streams: on its way through it a short task never waits for a wake-up.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -1,8 +1,6 @@
-//! The worker's session with the grid: its certificate, its connections and its stream.
+//! The worker's session with the grid: its connections and its stream.
 
 pub(crate) mod blobs;
-pub(crate) mod certificate;
 pub(crate) mod connection;
-pub(crate) mod joining;
 pub(crate) mod session_record;
 pub(crate) mod stream;

@@ -6,46 +6,15 @@
 //!
 //! *Invariant*: no job or task can cause a file outside the task's directory to be read or written.
 
-mod archive;
-mod cache;
 pub mod checkpoint;
-mod checksum;
-mod completion;
-pub mod connections;
-mod copies;
-mod current;
-mod direct;
-mod download;
-mod empty;
-pub mod failed_files;
-mod failure;
-mod input;
-mod locality;
-mod log_journal;
+pub mod failure;
+pub mod input;
 pub mod logs;
-mod manifest;
-pub mod memory;
-mod object;
-mod output;
-mod owner;
+pub mod output;
 mod place;
-pub(crate) mod progress;
-mod provenance;
-mod publish;
-mod reading;
-mod replaced;
-mod requests;
-mod reuse;
-mod select;
+pub mod results;
 mod shipped;
-pub mod spare_space;
-mod sparse;
-pub mod staged_files;
-mod stale_uploads;
-pub mod streaming;
-pub mod superseded;
-mod upload;
-mod web;
+pub mod store;
 
 use std::{
     collections::BTreeSet,
@@ -68,14 +37,17 @@ use millgrid_http::download::Downloader;
 use tokio::sync::{OnceCell, Semaphore};
 use worker_core::outputs::Glob;
 
-use self::progress::tried;
-use crate::files;
+pub use self::results::{provenance::StagedInputs, reuse::InputVersion};
+use self::{
+    input::cache,
+    output::upload,
+    results::current,
+    store::{connections, object::ObjectUrl, owner},
+};
+use crate::{files, outage::progress::tried};
 pub use failure::StageFailure;
 pub use input::Gate;
-use object::ObjectUrl;
 pub use output::EarlierUploads;
-pub use provenance::StagedInputs;
-pub use reuse::InputVersion;
 
 /// Bytes of a part of an object, in either direction.
 const PART_LEN: u64 = 8 << 20;

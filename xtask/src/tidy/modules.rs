@@ -1,5 +1,5 @@
 //! The files of the coordinator's core import one another in no circle and keep their state to themselves, so that each
-//! can be read and changed alone. The CLI's directories form layers, and its installer has no circle either.
+//! can be read and changed alone. The modules of the CLI and of the agent form layers, and the installer has no circle either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +9,9 @@ const CORE: &str = "coordinator/core/src/";
 const CLI: &str = "cli/src/";
 const CLI_BASE: &str = "cli/base/src/";
 const INSTALLER: &str = "cli/installer/src/";
+const AGENT: &str = "worker/agent/src/";
 /// The directories that this module checks.
-pub const DIRECTORIES: [&str; 4] = [CORE, CLI, CLI_BASE, INSTALLER];
+pub const DIRECTORIES: [&str; 5] = [CORE, CLI, CLI_BASE, INSTALLER, AGENT];
 
 /// The directories of a crate, lowest layer first. Each imports only from lower layers.
 type Layers = &'static [&'static [&'static str]];
@@ -26,6 +27,29 @@ const CLI_LAYERS: Layers = &[
     &["dashboard", "dev", "installer"],
     &["commands"],
     &["slurm"],
+];
+const AGENT_LAYERS: Layers = &[
+    &[
+        "failure",
+        "files",
+        "layout",
+        "outage",
+        "recent",
+        "unix_users",
+    ],
+    &["machine", "parameters", "state_dir"],
+    &["config"],
+    &["container", "isolation", "session"],
+    &["keeper", "launch", "logs"],
+    &["node"],
+    &["stage"],
+    &["image"],
+    &["environment"],
+    &["event"],
+    &["attempt", "credentials"],
+    &["cloudwatch"],
+    &["core_loop"],
+    &["program"],
 ];
 
 /// The structs that may have public fields: arguments and answers, not state.
@@ -100,6 +124,11 @@ pub fn cli_layers(sources: &[Source]) -> Vec<Violation> {
     broken
 }
 
+/// Like [`cli_layers`], for the worker's agent.
+pub fn agent_layers(sources: &[Source]) -> Vec<Violation> {
+    layers_of(&modules(sources, AGENT), AGENT_LAYERS)
+}
+
 fn layers_of(modules: &BTreeMap<Name, Module>, layers: Layers) -> Vec<Violation> {
     // `lib.rs` has the parser and the runtime, which the commands share.
     let directory = |name: &Name| {
@@ -123,7 +152,10 @@ fn layers_of(modules: &BTreeMap<Name, Module>, layers: Layers) -> Vec<Violation>
             })
         };
         if layer(name).is_none() {
-            report("it belongs to no layer: move it into one of the CLI's directories".to_owned());
+            report(
+                "it belongs to no layer: move it, or list it in xtask/src/tidy/modules.rs"
+                    .to_owned(),
+            );
         }
         for import in module
             .imports
@@ -392,6 +424,18 @@ mod tests {
             ("terminal", ""),
         ];
         check_in(CLI_BASE, cli_layers, &files, &["local"]);
+    }
+
+    #[test]
+    fn the_agent_imports_only_from_lower_layers() {
+        let files = [
+            ("attempt", "use crate::stage::input;"),
+            ("stage", "use crate::files;"),
+            ("stage/input", "use crate::attempt::Record;"),
+            ("files", ""),
+            ("loose", ""),
+        ];
+        check_in(AGENT, agent_layers, &files, &["loose", "stage/input"]);
     }
 
     #[test]

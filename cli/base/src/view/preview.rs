@@ -63,7 +63,7 @@ pub fn first_tasks(spec: &JobSpec, rows: &[String]) -> Vec<FirstTask> {
 }
 
 fn task(spec: &JobSpec, index: u64, row: &Row) -> FirstTask {
-    // Values follow the worker's rules (`worker/agent/src/attempt/launch.rs`).
+    // Values follow the worker's rules (`worker/agent/src/launch.rs`).
     let value = |name: &str| match name {
         "index" => index.to_string(),
         "attempt" => "1".to_owned(),

@@ -23,22 +23,11 @@ use rustix::fs::{AtFlags, Dir, DirEntry, unlinkat};
 use tokio::sync::oneshot;
 use worker_keeper::remove_tree;
 
-use crate::{files, isolation::task_user};
-
-/// How the name of a prefetch's directory begins.
-pub const PREFETCH: &str = "0.";
-/// The working directory, inside an attempt's directory.
-pub const WORK: &str = "work";
-/// Spool of standard output.
-pub const STDOUT: &str = "stdout";
-/// Spool of standard error.
-pub const STDERR: &str = "stderr";
-/// The job's script.
-pub const SCRIPT: &str = "script";
-/// The home of a task with a user of its own.
-pub const HOME: &str = "home";
-/// A task's changes to its image.
-pub const IMAGE: &str = "image";
+use crate::{
+    files,
+    isolation::task_user,
+    layout::{HOME, IMAGE, PREFETCH, STDERR, STDOUT, WORK},
+};
 
 /// The mode with which the keeper creates spools, before the umask.
 const SPOOL_MODE: u32 = 0o644;

@@ -11,17 +11,14 @@ use tokio::time::timeout;
 use worker_core::{AttemptError, Key, Task};
 
 use crate::{
-    attempt::{
-        launch::{Plan, Values},
-        prepare::staging,
-    },
+    launch::{Plan, Values},
     outage::Limit,
     recent::Recent,
     session::{
         connection::{Coordinators, RefusedError, request_of},
         session_record::SessionRecord,
     },
-    stage::{ResolvedOutput, Stage, StageFailure},
+    stage::{ResolvedOutput, Stage, StageFailure, failure::staging},
 };
 
 /// An answer serves further tasks for this long.

@@ -12,24 +12,24 @@ use worker_core::{AttemptError, Key, Task};
 
 use crate::{
     attempt::{
-        cleanup::WORK,
         fill::{Fill, Sources},
-        fork_server::ForkServer,
-        launch::Plan,
         prefetch::Prefetch,
-        prepare::{AttemptPaths, Ready, stage_in_error, system},
         provenance,
         secrets::SecretSources,
     },
-    core_loop::Event,
     environment::{self, Environments, Request},
+    event::{Event, Ready},
+    failure::system,
     files,
     image::ImageRequest,
     isolation::task_user::TaskUser,
+    launch::{Plan, fork_server::ForkServer, paths::AttemptPaths},
+    layout::WORK,
     node::Place,
     stage::{
         ResolvedOutput,
-        staged_files::{FilledDirectory, ProjectFiles},
+        failure::stage_in_error,
+        output::staged_files::{FilledDirectory, ProjectFiles},
     },
 };
 

@@ -11,16 +11,14 @@ use proto::{archives::PROJECT_PATH, v1::Input};
 use worker_core::{AttemptError, Key, Task};
 
 use crate::{
-    attempt::{
-        fork_server::ForkServer,
-        inputs::TaskInputs,
-        job_outputs,
-        launch::{Plan, Values},
-        prepare::{make_way, stage_in_error, system},
-        provenance,
-    },
+    attempt::{inputs::TaskInputs, job_outputs, provenance},
+    failure::system,
+    files::make_way,
+    launch::{Plan, Values, fork_server::ForkServer},
     session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord},
-    stage::{Gate, ResolvedOutput, Stage, staged_files::ProjectFiles},
+    stage::{
+        Gate, ResolvedOutput, Stage, failure::stage_in_error, output::staged_files::ProjectFiles,
+    },
 };
 
 /// The places from which tasks' files come.

@@ -10,15 +10,13 @@ use proto::{
 use worker_core::{AttemptError, Key};
 
 use crate::{
-    attempt::{
-        prepare::{make_way, staging},
-        row_table,
-    },
+    attempt::row_table,
+    files::make_way,
     session::{
         blobs::{self, Blobs},
         connection::Coordinators,
     },
-    stage::{InputVersion, Stage},
+    stage::{InputVersion, Stage, failure::staging},
 };
 
 /// The inputs of one task, with its values filled in.

@@ -8,9 +8,8 @@ use proto::v1::{
 use worker_core::{AttemptError, Key};
 
 use crate::{
-    attempt::prepare::staging,
     session::connection::{Coordinators, request_of},
-    stage::{ResolvedInput, Stage},
+    stage::{ResolvedInput, Stage, failure::staging},
 };
 
 /// Manifests that are read from S3 at once.

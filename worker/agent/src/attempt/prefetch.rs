@@ -14,14 +14,17 @@ use worker_core::{AttemptError, Key, Task};
 
 use crate::{
     attempt::{
-        cleanup::{PREFETCH, Sweeper, WORK},
+        cleanup::Sweeper,
         fill::{Fill, Sources},
-        job_outputs,
-        launch::Plan,
-        prepare::{stage_in_error, system},
-        provenance,
+        job_outputs, provenance,
     },
-    stage::{InputVersion, ResolvedInput, spare_space::Share, staged_files::ProjectFiles},
+    failure::system,
+    launch::Plan,
+    layout::{PREFETCH, WORK},
+    stage::{
+        InputVersion, ResolvedInput, failure::stage_in_error, input::spare_space::Share,
+        output::staged_files::ProjectFiles,
+    },
 };
 
 /// A prefetch that is under way or done. Dropping it breaks it off, and deletes its files.

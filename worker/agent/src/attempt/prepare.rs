@@ -1,68 +1,22 @@
 //! The preparation of an attempt: directory, script and scratch. [`super::fetch`] adds what comes from elsewhere.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{fs, io};
 
 use bytes::Bytes;
-use proto::v1::{Cause, Output, ResultQuota};
-use rustix::fs::{AtFlags, unlinkat};
+use proto::v1::Cause;
 use worker_core::{AttemptError, Task};
 
 use crate::{
-    attempt::{
-        cleanup::{SCRIPT, Sweeper, WORK},
-        launch::{GrantError, Launch, Plan, Values},
-    },
-    environment::Environment,
+    attempt::cleanup::Sweeper,
+    event::Ready,
+    failure::system,
     files,
-    image::Pulled,
     isolation::task_user::TaskUser,
-    node::Place,
-    session::session_record::SessionRecord,
-    stage::StageFailure,
+    launch::{GrantError, Plan, Values, paths::AttemptPaths},
+    layout::{SCRIPT, WORK},
 };
 
 const SCRIPT_MODE: u32 = 0o700;
-
-/// The locations of an attempt's files.
-#[derive(Debug, Clone)]
-pub struct AttemptPaths {
-    /// `STATE_DIR/tasks/JOB.ORDINAL.ATTEMPT`.
-    pub directory: PathBuf,
-    /// The attempt's scratch directory, should it ask for one.
-    pub scratch: PathBuf,
-    /// The location of the grid's own S3 objects, which no attempt may access.
-    pub session_record: SessionRecord,
-    /// The attempt's user and home, if it doesn't run as the worker.
-    pub task_user: Option<TaskUser>,
-}
-
-/// A prepared attempt.
-#[derive(Debug)]
-pub struct Ready {
-    /// The parameters of the attempt's start.
-    pub launch: Launch,
-    /// The attempt's image, if its job has one.
-    pub image: Option<Box<Pulled>>,
-    /// The attempt's Python environment, if its job has one.
-    pub environment: Option<Arc<Environment>>,
-    /// The attempt's place in the network, if it is a node of a multi-node job.
-    pub place: Option<Box<Place>>,
-    /// The attempt's outputs, with their placeholders replaced.
-    pub outputs: Vec<Output>,
-    /// See [`Plan::former_prefixes`].
-    pub former: Vec<String>,
-    /// The key under which the attempt's outputs are to be recorded for reuse; empty: they aren't.
-    pub reuse_key: Bytes,
-    /// For a job with `reuse`: why the task runs.
-    /// It travels with the manifest, so it doesn't use up the job's budget for the details of failures.
-    pub not_reused: String,
-    /// The owner's quota before the start, if the attempt's end needs it.
-    pub quota: Option<ResultQuota>,
-}
 
 impl From<GrantError> for AttemptError {
     fn from(malformed: GrantError) -> Self {
@@ -86,21 +40,6 @@ pub fn is_plain(plan: &Plan) -> bool {
         && spec.secrets.is_empty()
         && spec.checkpoint.is_none()
         && spec.nodes == 0
-}
-
-impl AttemptPaths {
-    /// Gives the task what was made for it, once that is complete.
-    pub(super) fn hand_over(&self, task: &Task) -> Result<(), AttemptError> {
-        let Some(task_user) = &self.task_user else {
-            return Ok(());
-        };
-
-        let has_scratch = task.resources.scratch_gib > 0;
-        let scratch = has_scratch.then_some(self.scratch.as_path());
-        task_user
-            .hand_over(&self.directory, scratch)
-            .map_err(|error| system("give the task its directory", &error))
-    }
 }
 
 /// Makes the directories and the script, and says how to start the task. A [plain](is_plain) task owns its directory
@@ -184,38 +123,4 @@ fn make_directory(
 
     sweeper.make(&paths.directory)?;
     Ok(DirectoryOwner::Worker)
-}
-
-/// Removes the project's own file or link at a path, if there is one. What can't be removed fails the write that follows.
-pub fn make_way(work: &Path, path: &str) {
-    let full_path = work.join(path);
-    if let Some(parent) = full_path.parent()
-        && let Some(name) = full_path.file_name()
-        && let Ok(directory) = files::directory(parent)
-    {
-        let _ = unlinkat(directory, name, AtFlags::empty());
-    }
-}
-
-/// A failure of staging as the cause of an attempt's end.
-pub fn staging(cause: Cause, failure: StageFailure) -> AttemptError {
-    AttemptError {
-        cause,
-        detail: failure.detail,
-        retryable: failure.retryable,
-    }
-}
-
-/// A failure to fetch something as the cause of an attempt's end.
-pub fn stage_in_error(failure: StageFailure) -> AttemptError {
-    staging(Cause::StageIn, failure)
-}
-
-/// A retryable failure of this machine; another worker may do better.
-pub fn system(what: &str, error: &io::Error) -> AttemptError {
-    AttemptError {
-        cause: Cause::StageIn,
-        detail: format!("the worker can't {what}: {error}"),
-        retryable: true,
-    }
 }

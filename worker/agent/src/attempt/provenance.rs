@@ -21,8 +21,8 @@ use tokio::time::timeout;
 use worker_core::Task;
 
 use crate::{
-    attempt::cleanup::STDERR,
     files,
+    layout::STDERR,
     session::connection::{Coordinators, request_of},
 };
 

@@ -10,17 +10,14 @@ use worker_core::{Key, Task};
 use worker_keeper::{TaskIds, protocol};
 
 use crate::{
-    attempt::{
-        launch::{Launch, Plan},
-        prepare::Ready,
-        saver::Saver,
-        task_proxy,
-    },
+    attempt::{saver::Saver, task_proxy},
     environment::Environment,
+    event::{Admission, Ready},
     image,
     isolation::task_user::TaskUser,
+    launch::{Launch, Plan},
     node::Place,
-    stage::streaming::Streamer,
+    stage::output::streaming::Streamer,
 };
 
 /// One attempt.
@@ -137,7 +134,7 @@ impl Record {
     }
 
     /// Lets the attempt's process make a call, unless it has too many.
-    pub fn admit_call(&mut self, answer: task_proxy::Admission) {
+    pub fn admit_call(&mut self, answer: Admission) {
         if matches!(self.calls, Calls::None) {
             self.calls = Calls::Made(watch::Sender::new(()));
         }
@@ -197,7 +194,7 @@ pub struct AttemptMemo {
     /// `JobSpec.current_staging`.
     #[prost(bool, tag = "471")]
     pub current_staging: bool,
-    /// Whether the task sees its directory at the [fixed path](crate::isolation::fixed_path).
+    /// Whether the task sees its directory at the [fixed path](crate::launch::fixed_path).
     #[prost(bool, tag = "472")]
     pub has_fixed_path: bool,
     /// The checkpoint settings from the job's spec.

@@ -15,17 +15,12 @@ use proto::{
 use worker_core::{AttemptError, Input, Task};
 
 use crate::{
-    attempt::{
-        inputs::TaskInputs,
-        job_outputs,
-        launch::{GrantError, Plan, Values},
-        prepare::staging,
-        secrets::SecretSources,
-    },
-    core_loop::Event,
+    attempt::{inputs::TaskInputs, job_outputs, secrets::SecretSources},
+    event::Event,
     image::ImageRequest,
+    launch::{GrantError, Plan, Values},
     session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord},
-    stage::{InputVersion, ResolvedOutput, Stage, UploadLabels},
+    stage::{InputVersion, ResolvedOutput, Stage, UploadLabels, failure::staging},
 };
 
 /// Variables that the command line sets for a Slurm script. Like `MILLGRID_JOB_ID` and `MILLGRID_CPUS`, they describe the

@@ -10,9 +10,9 @@ use tokio::{
 };
 use worker_core::Key;
 
-use crate::stage::{
-    checkpoint::{Checkpoints, Folder},
-    progress::{self, StagingTracker},
+use crate::{
+    outage::progress::{self, StagingTracker},
+    stage::checkpoint::{Checkpoints, Folder},
 };
 
 /// The activity that `explain` shows for a slow or failing save.

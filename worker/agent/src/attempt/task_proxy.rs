@@ -6,8 +6,6 @@
 //! *Invariant*: one listener for all tasks; nothing else is made before a task calls.
 
 mod answer;
-mod secrets;
-pub mod socket;
 
 use std::{convert::Infallible, future::poll_fn, pin::pin, sync::Arc, time::Duration};
 
@@ -32,12 +30,9 @@ use tonic_types::{ErrorDetails, StatusExt};
 use worker_core::{Input, Key};
 
 use crate::{
-    config::Config, core_loop::Event, isolation::users::TaskUsers,
-    session::connection::Coordinators,
+    config::Config, event::Event, isolation::socket, launch::secrets::Secrets,
+    session::connection::Coordinators, unix_users::range::TaskUsers,
 };
-
-pub use secrets::Secrets;
-pub use socket::FOLDER;
 
 /// The most connections of all tasks together; further ones wait. A worker that runs nodes allows one more for each node
 /// of the largest job, since each `millgrid-rsh` has its own.
@@ -58,23 +53,11 @@ const REPORT_PROGRESS: &str = "/millgrid.v1.JobService/ReportProgress";
 /// The interval at which a report that waits for the grid counts as progress again.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The reply to a task's request to make a call: a receiver that closes when the attempt ends, or `None` if it has too
-/// many calls. Dropped unanswered if the attempt is over.
-pub type Admission = oneshot::Sender<Option<watch::Receiver<()>>>;
-
 /// The state that all connections share.
 struct ProxyState {
     secrets: Secrets,
     grid: Coordinators,
     events: mpsc::UnboundedSender<Event>,
-}
-
-/// The endpoint at which this worker's tasks reach the grid.
-pub fn endpoint(config: &Config) -> String {
-    format!(
-        "unix:{}",
-        socket::path(&config.state_dir, config.task_users != TaskUsers::Worker).display()
-    )
 }
 
 /// Serves tasks from now on, on `runtime`; asks for admissions through `events`.

@@ -12,9 +12,9 @@ use tokio::{sync::mpsc, task, time::sleep};
 use worker_core::{Input, Key};
 
 use crate::{
-    attempt::cleanup::{STDERR, STDOUT},
-    core_loop::Event,
+    event::Event,
     keeper,
+    layout::{STDERR, STDOUT},
 };
 
 /// The shortest interval between two readings.

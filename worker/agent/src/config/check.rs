@@ -15,7 +15,8 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use crate::{
     config::{
         AccountNames, Config, MountRule, Parameters, SandboxMode, SandboxSettings, TaskUsers,
-        closed_above, container, downloads,
+        certificate::Certificate,
+        container, downloads, joining,
         keys::{Identity, Keys},
         log_group,
     },
@@ -25,7 +26,6 @@ use crate::{
         gpus::{self, Inventory},
         pythons,
     },
-    session::{certificate::Certificate, joining},
 };
 
 /// An error in a configuration.
@@ -320,9 +320,11 @@ fn check(written: Keys) -> Result<Config, Problem> {
         s3_endpoint: written.s3_endpoint,
         s3_region: written.s3_region,
         s3_requester_pays: bucket_names(written.s3_requester_pays.unwrap_or_default())?,
-        task_log_group: log_group(written.task_log_group).map_err(|problem| Problem::Value {
-            key: "task_log_group",
-            problem,
+        task_log_group: log_group::check(written.task_log_group).map_err(|problem| {
+            Problem::Value {
+                key: "task_log_group",
+                problem,
+            }
         })?,
         s3_share_credentials: written.s3_share_credentials.unwrap_or(false),
         task_credentials: written.task_credentials.unwrap_or_default(),
@@ -553,7 +555,7 @@ fn check_ways(state_dir: &Path, scratch: &Path) -> Result<(), Problem> {
         .into_iter()
         .chain(apart)
     {
-        if let Some(closed) = closed_above(&place) {
+        if let Some(closed) = files::closed_above(&place) {
             let problem = format!(
                 "tasks run as separate users, who can't enter `{0}`; choose another directory, run `chmod o+x {0}`, or \
                  set `task_users` to `none`",

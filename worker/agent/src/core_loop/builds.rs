@@ -7,7 +7,7 @@ use worker_core::{Exit, Key};
 use worker_keeper::protocol::{self, from_agent};
 
 use super::Agent;
-use crate::{attempt::cleanup::STDERR, environment::BuildStep, files, isolation::sandbox, keeper};
+use crate::{environment::BuildStep, files, isolation::sandbox, keeper, layout::STDERR};
 
 /// This bit is set in the attempt number of a build's key, and in that of no task.
 const BUILD_BIT: u32 = 1 << 31;

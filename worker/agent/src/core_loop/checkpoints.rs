@@ -5,15 +5,15 @@ use std::time::Duration;
 use proto::v1::Cause;
 use worker_core::{Input, Key};
 
-use super::{Agent, Event};
+use super::Agent;
 use crate::{
     attempt::{
-        cleanup::WORK,
-        prepare,
         record::Record,
         saver::{ACTIVITY, Saver},
     },
-    stage::checkpoint::Folder,
+    event::Event,
+    layout::WORK,
+    stage::{checkpoint::Folder, failure::staging},
 };
 
 /// The time between two saves, unless the job says otherwise.
@@ -72,7 +72,7 @@ impl Agent {
         let checkpoints = self.stage.checkpoints(&self.session_record, key);
         let save = async move {
             let saved = checkpoints.save_last(&folder, known, LAST_SAVE).await;
-            let result = saved.map_err(|failure| prepare::staging(Cause::StageOut, failure));
+            let result = saved.map_err(|failure| staging(Cause::StageOut, failure));
             Event::Input(Input::CheckpointSaved { key, result })
         };
         self.work_on(key, ACTIVITY, save, false);

@@ -8,9 +8,10 @@ use std::{
 use worker_core::{Adopted, Checkpointing, End, Exit, Input, KeptSession, Key, OVER_LIMIT};
 use worker_keeper::protocol::{Exited, Process, Started, Welcome, from_agent, from_keeper};
 
-use super::{Agent, Event, builds::is_build};
+use super::{Agent, builds::is_build};
 use crate::{
     attempt::record::{AttemptMemo, Record},
+    event::Event,
     isolation::sandbox,
     keeper::{self, Keeper},
     node,

@@ -6,11 +6,9 @@ use worker_core::Key;
 
 use super::Agent;
 use crate::{
-    attempt::{
-        cleanup::{STDERR, STDOUT},
-        record::Calls,
-    },
+    attempt::record::Calls,
     files,
+    layout::{STDERR, STDOUT},
 };
 
 /// The state of copying one attempt's logs. A restarted agent begins anew, under the same names.

@@ -3,10 +3,10 @@
 use worker_core::{AttemptError, Exit, Input, Key};
 use worker_keeper::protocol::Welcome;
 
-use super::{Agent, Event, failed_files::FailedNode, nodes};
+use super::{Agent, failed_files::FailedNode, nodes};
 use crate::{
-    attempt::{prepare::Ready, record::Calls},
-    credentials::RunningAttempt,
+    attempt::record::Calls,
+    event::{Event, Ready, RunningAttempt},
     keeper::Keeper,
 };
 

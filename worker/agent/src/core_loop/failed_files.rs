@@ -5,11 +5,13 @@ use std::sync::Arc;
 use proto::{results, v1::Cause};
 use worker_core::{Input, Key};
 
-use super::{Agent, Event};
+use super::Agent;
 use crate::{
-    attempt::{cleanup::WORK, record::Record},
+    attempt::record::Record,
+    event::Event,
+    layout::WORK,
     session::session_record::SessionRecord,
-    stage::{ResolvedOutput, failed_files::FailedAttempt},
+    stage::{ResolvedOutput, output::failed_files::FailedAttempt},
 };
 
 /// A failed node whose files are being uploaded. Its directory must stay until that is done.

@@ -15,11 +15,14 @@ use proto::v1::GpuUsage;
 use worker_core::{End, Exit, Input, Key};
 use worker_keeper::boottime_ms;
 
-use super::{Agent, Event};
-use crate::machine::gpus::{
-    assignment::Offer,
-    meter::Meter,
-    watch::{self, Reading},
+use super::Agent;
+use crate::{
+    event::Event,
+    machine::gpus::{
+        assignment::Offer,
+        meter::Meter,
+        watch::{self, Reading},
+    },
 };
 
 /// The measuring of the attempts that hold GPUs.

@@ -6,13 +6,12 @@ use bytes::Bytes;
 use log_format::proof::{Chunks, proof};
 use worker_core::{Exit, Input, Key};
 
-use super::{Agent, EVENTS, Event};
+use super::{Agent, EVENTS};
 use crate::{
-    attempt::{
-        cleanup::{STDERR, STDOUT},
-        record::{Calls, Logs, Record},
-    },
+    attempt::record::{Calls, Logs, Record},
+    event::Event,
     files,
+    layout::{STDERR, STDOUT},
     session::session_record::SessionRecord,
     stage::logs::{LeftLog, Leftover, LogUploads, are_long, hashes},
 };

@@ -8,7 +8,8 @@ use worker_keeper::protocol::TaskIsolation;
 
 use super::Agent;
 use crate::{
-    attempt::{exec, launch::Launch},
+    attempt::exec,
+    launch::Launch,
     node::{self, Node, Place, overrides},
 };
 

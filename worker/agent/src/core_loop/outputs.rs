@@ -6,16 +6,19 @@ use proto::v1::{Cause, Manifest};
 use worker_core::{Input, Key, PublishFailure};
 use worker_keeper::TaskIds;
 
-use super::{Agent, Event, superseded::EarlierOutputs, work::QUICK_FILES};
+use super::{Agent, superseded::EarlierOutputs, work::QUICK_FILES};
 use crate::{
-    attempt::{cleanup::WORK, prepare, record::Record},
-    isolation::fixed_path,
+    attempt::record::Record,
+    event::Event,
+    launch::fixed_path,
+    layout::WORK,
     node::StartTime,
     outage::Limit,
     session::{connection::Coordinators, session_record::SessionRecord},
     stage::{
         EarlierUploads, ResolvedOutput, Stage, StageFailure, UploadLabels,
-        staged_files::StagedFiles, streaming::Streamer,
+        failure::staging,
+        output::{staged_files::StagedFiles, streaming::Streamer},
     },
 };
 
@@ -63,7 +66,7 @@ impl Agent {
                     not_reused,
                     ..Box::pin(sequel.run(manifest)).await
                 }),
-                Err(failure) => Err(prepare::staging(Cause::StageOut, failure)),
+                Err(failure) => Err(staging(Cause::StageOut, failure)),
             };
             Event::Input(Input::StagedOut { key, result })
         };

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use worker_core::{Input, Key, Task};
 use worker_keeper::boottime_ms;
 
-use super::{Agent, Event, startup::TASKS};
+use super::{Agent, startup::TASKS};
 use crate::{
     attempt::prefetch::{self, Prefetch, PrefetchDirectory},
+    event::Event,
     machine::{self, headroom::DiskUse},
     outage::Limit,
 };

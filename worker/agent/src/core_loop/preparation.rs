@@ -5,21 +5,23 @@ use std::{io, path::Path, sync::Arc};
 use futures::FutureExt;
 use worker_core::{AttemptError, Key, Task};
 
-use super::{Agent, Event, superseded::keep_before_reuse, work::QUICK_FILES};
+use super::{Agent, superseded::keep_before_reuse, work::QUICK_FILES};
 use crate::{
     attempt::{
         destinations::Destinations,
         fetch::{Fetch, NodeNetwork},
         fill::Sources,
-        launch::Plan,
         prefetch::Prefetch,
-        prepare::{self, AttemptPaths, Ready},
+        prepare,
         record::{AttemptMemo, Record},
         reuse::Lookup,
         secrets::SecretSources,
     },
+    event::{Event, Ready},
+    failure,
     image::ImageRequest,
     isolation::task_user::TaskUser,
+    launch::{Plan, paths::AttemptPaths},
     node::overrides,
 };
 
@@ -50,7 +52,7 @@ impl Agent {
         let task_user = match assigned {
             Ok(task_user) => task_user,
             Err(error) => {
-                let failure = prepare::system("find a user for the task", &error);
+                let failure = failure::system("find a user for the task", &error);
                 return self.at_once.push_back(Event::Prepared(key, Err(failure)));
             }
         };
@@ -263,5 +265,5 @@ impl Agent {
 fn keeper_cannot(what: &str) -> AttemptError {
     let why =
         io::Error::other("its keeper is of an earlier release; drain the worker and restart both");
-    prepare::system(what, &why)
+    failure::system(what, &why)
 }

@@ -7,8 +7,9 @@ use worker_core::{Exit, Key};
 
 use super::Agent;
 use crate::{
-    attempt::{cleanup::WORK, destinations::Destinations, provenance, record::Record},
-    stage::{Stage, failed_files::FailedAttempt},
+    attempt::{destinations::Destinations, provenance, record::Record},
+    layout::WORK,
+    stage::{Stage, output::failed_files::FailedAttempt},
 };
 
 /// The steps that follow the upload of an attempt's outputs. None of them fails the attempt.

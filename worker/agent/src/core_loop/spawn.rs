@@ -6,18 +6,15 @@ use worker_keeper::protocol::{
     Disk, RootAccess, Spawn, TaskIsolation, from_agent::Message as ToKeeper,
 };
 
-use super::{Agent, Event};
+use super::Agent;
 use crate::{
-    attempt::{
-        cleanup::{IMAGE, STDERR, STDOUT},
-        exec,
-        fork_server::ForkServer,
-        launch::Launch,
-        record::Record,
-    },
+    attempt::{exec, record::Record},
+    event::Event,
     files,
-    isolation::{fixed_path, sandbox, task_user},
+    isolation::{sandbox, task_user},
     keeper,
+    launch::{Launch, fixed_path, fork_server::ForkServer},
+    layout::{IMAGE, STDERR, STDOUT},
     machine::gpus::assignment::Offer,
 };
 

@@ -9,10 +9,11 @@ use worker_keeper::{
     protocol::{Stop, StopStalled, from_agent::Message as ToKeeper},
 };
 
-use super::{Agent, Event};
+use super::Agent;
 use crate::{
-    attempt::cleanup::{STDERR, STDOUT},
+    event::Event,
     files, keeper,
+    layout::{STDERR, STDOUT},
 };
 
 /// The longest that a stop waits for the description, since `/proc` can block on a process that hangs in the kernel.

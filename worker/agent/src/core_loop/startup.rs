@@ -12,29 +12,30 @@ use tokio::{runtime::Handle, sync::mpsc};
 use worker_core::{Core, Settings};
 use worker_keeper::protocol::Sandbox;
 
-use super::{Agent, Event, contact::OldKeeper, logs, mount_labels};
+use super::{Agent, contact::OldKeeper, logs, mount_labels};
 use crate::{
-    attempt::{
-        cleanup::Sweeper, destinations::Destinations, exec::Execs, fork_server, launch::Launcher,
-        task_proxy, usage,
-    },
+    attempt::{cleanup::Sweeper, destinations::Destinations, exec::Execs, task_proxy, usage},
+    cloudwatch::TaskLogs,
     config::Config,
     container::OomKills,
     credentials::{self, TaskCredentials},
     environment::{BuildStep, Environments},
+    event::Event,
     files,
     image::Images,
     isolation::{
-        accounts::Accounts,
         sandbox,
         users::{Users, homes},
     },
-    logs::{cloudwatch::TaskLogs, spools::Spools},
+    launch::{Launcher, fork_server, secrets::Secrets},
+    logs::spools::Spools,
     machine::{disks::Disks, headroom::Headroom, spot},
     node::Programs,
+    outage::progress::StagingTracker,
     session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord},
-    stage::{self, Stage, progress::StagingTracker, spare_space::SpareSpace},
+    stage::{self, Stage, input::spare_space::SpareSpace},
     state_dir,
+    unix_users::accounts::Accounts,
 };
 
 /// The folder of the attempts' directories, in the state directory.
@@ -79,8 +80,7 @@ pub(super) fn open(
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
     staging.spawn(renewal);
 
-    let secrets = task_proxy::Secrets::of(&config.state_dir)
-        .context("can't store the key for task tokens")?;
+    let secrets = Secrets::of(&config.state_dir).context("can't store the key for task tokens")?;
     task_proxy::serve(&config, jitter, secrets, events.clone(), &staging)
         .context("can't listen for tasks")?;
 
@@ -250,8 +250,9 @@ fn core_settings(config: &Config, jitter: u64) -> anyhow::Result<Settings> {
 impl Agent {
     /// Starts the watchers, gives the core its first inputs, and begins to look for the keeper.
     pub(super) fn begin_background_work(&mut self) -> anyhow::Result<()> {
-        spot::watch(&self.config.state_dir, self.events.clone())
-            .context("can't watch the state directory")?;
+        let events = self.events.clone();
+        let notify = move |gone_ms| events.send(Event::SpotNotice { gone_ms }).is_ok();
+        spot::watch(&self.config.state_dir, notify).context("can't watch the state directory")?;
         if self.users.is_some() {
             let events = self.events.clone();
             homes::watch(&self.config.state_dir, move |user| {

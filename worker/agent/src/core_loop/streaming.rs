@@ -6,10 +6,10 @@ use worker_core::Key;
 
 use super::Agent;
 use crate::{
-    attempt::cleanup::WORK,
+    layout::WORK,
     stage::{
         ResolvedOutput,
-        streaming::{Source, Streamer},
+        output::streaming::{Source, Streamer},
     },
 };
 

@@ -8,11 +8,12 @@ use proto::{
 };
 use worker_core::{Input, Key};
 
-use super::{Agent, Event};
+use super::Agent;
 use crate::{
-    attempt::{destinations::Destinations, prepare},
+    attempt::destinations::Destinations,
+    event::Event,
     session::{connection::Coordinators, session_record::SessionRecord},
-    stage::{Stage, StageFailure, superseded::LaterAttempt},
+    stage::{Stage, StageFailure, failure::staging, results::superseded::LaterAttempt},
 };
 
 /// All that keeping a task's earlier outputs needs on a staging thread.
@@ -96,6 +97,6 @@ pub(super) async fn keep_before_reuse(
 
     match earlier.keep(&manifest).await {
         Ok(()) => Event::Input(Input::Reused { key, manifest }),
-        Err(failure) => Event::Prepared(key, Err(prepare::staging(Cause::StageOut, failure))),
+        Err(failure) => Event::Prepared(key, Err(staging(Cause::StageOut, failure))),
     }
 }

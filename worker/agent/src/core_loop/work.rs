@@ -9,8 +9,11 @@ use std::{
 use proto::v1::{WorkerMessage, report_item::Item, worker_message::Message};
 use worker_core::Key;
 
-use super::{Agent, Event, failed_files::FailedNode, startup::TASKS};
-use crate::attempt::{prefetch::Prefetch, record::Logs};
+use super::{Agent, failed_files::FailedNode, startup::TASKS};
+use crate::{
+    attempt::{prefetch::Prefetch, record::Logs},
+    event::Event,
+};
 
 /// Up to this many small files or globs are handled inline, which is faster than waking another thread.
 pub(super) const QUICK_FILES: usize = 8;

@@ -21,8 +21,8 @@ use tokio::{
 use worker_core::Key;
 
 use crate::{
-    attempt::task_proxy::Secrets,
-    core_loop::Event,
+    event::{Event, RunningAttempt},
+    launch::secrets::Secrets,
     session::connection::Coordinators,
     stage::{Stage, StageFailure},
 };
@@ -33,15 +33,6 @@ const MAX_CONNECTIONS: usize = 512;
 const MAX_REQUEST_BYTES: usize = 8 << 10;
 /// The time for a connection's one request and its answer.
 const TIMEOUT: Duration = Duration::from_secs(15);
-
-/// What the agent's loop knows about an attempt whose process has not ended.
-#[derive(Debug)]
-pub struct RunningAttempt {
-    /// The worker's session.
-    pub session: u64,
-    /// The user of the task's processes, which may be its owner's account; 0: the worker's own.
-    pub user: u32,
-}
 
 /// The state that all connections share.
 pub struct Endpoint {

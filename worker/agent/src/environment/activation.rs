@@ -4,10 +4,10 @@ use bytes::Bytes;
 use worker_keeper::protocol::TaskIsolation;
 
 use super::{
-    Environment, PROJECT_VARIABLE,
+    Environment,
     recipe::{Kind, PIXI_FOLDER},
 };
-use crate::attempt::launch::Launch;
+use crate::launch::{Launch, PROJECT_VARIABLE};
 
 /// Runs the script `$0` with bash, which the scripts of many conda packages need, or else with `sh`.
 const SHELL: &str = r#"command -v bash > /dev/null && exec bash -c "$0" bash "$@"; eval "$0""#;

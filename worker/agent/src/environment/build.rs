@@ -25,16 +25,15 @@ use super::{
     store::{BUILD, Contents, Draft, PROJECT, VENV},
 };
 use crate::{
-    attempt::{
-        cleanup::{IMAGE, STDERR, STDOUT},
-        launch::{Launch, last_of_each},
-        prepare::{self, staging, system},
-    },
+    failure::system,
     files,
     isolation::{
         task_user::{self, Rights},
         users::homes,
     },
+    launch::{Launch, last_of_each},
+    layout::{IMAGE, STDERR, STDOUT},
+    stage::failure::staging,
 };
 
 /// In the build's directory: the downloads of a build that has no lasting cache.
@@ -138,7 +137,7 @@ impl<'a> Build<'a> {
         }
         if let Some(file) = request.file() {
             // The project may have a link there.
-            prepare::make_way(&directory, &file.path);
+            files::make_way(&directory, &file.path);
             request.blobs.place(&directory, file).await?;
         }
         Ok(build)

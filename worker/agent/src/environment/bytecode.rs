@@ -10,10 +10,7 @@ use tokio::time::timeout;
 use worker_core::AttemptError;
 
 use super::{Environment, Environments, MAX_REQUESTS, Request, build::Build, lock};
-use crate::{
-    attempt::{cleanup::WORK, launch::Launch, prepare::system},
-    stage::progress,
-};
+use crate::{failure::system, launch::Launch, layout::WORK, outage::progress};
 
 const SCRIPT: &str = include_str!("compile_project.py");
 /// The task that compiles, counted from 1 among those that find no bytecode. A project that is run once or twice isn't

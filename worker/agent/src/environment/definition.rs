@@ -6,7 +6,7 @@ use blake3::{Hash, Hasher};
 use walkdir::{DirEntry, WalkDir};
 
 use super::{Request, reads};
-use crate::attempt::launch::Launch;
+use crate::launch::Launch;
 
 /// The files that installers and build backends look for, wherever they are in the project.
 const NAMES: [&str; 11] = [

@@ -12,8 +12,8 @@ use std::{
 use serde_json::Value;
 use walkdir::WalkDir;
 
-use super::{PROJECT_VARIABLE, recipe::PIXI_FOLDER};
-use crate::files;
+use super::recipe::PIXI_FOLDER;
+use crate::{files, launch::PROJECT_VARIABLE};
 
 /// The way in which an environment depends on the code of its project.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

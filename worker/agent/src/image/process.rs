@@ -11,7 +11,7 @@ use super::{
     manifest::{Config, Resolved},
     system_files::host_name,
 };
-use crate::attempt::launch::Launch;
+use crate::launch::Launch;
 
 /// Variables of the worker that describe the machine's own files.
 const MACHINE_VARIABLES: [&str; 2] = ["LANG", "MILLGRID_DEV"];

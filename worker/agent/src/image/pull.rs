@@ -26,10 +26,7 @@ use super::{
     store::Draft,
     unpacker,
 };
-use crate::{
-    files,
-    stage::{connections::Allowance, progress::Transfer},
-};
+use crate::{files, outage::progress::Transfer, stage::store::connections::Allowance};
 
 /// Layers of one image that are downloaded at a time.
 const DOWNLOADS: usize = 3;
@@ -291,11 +288,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        image::{
-            Settings, audience::Requester, registry::Registries, resolution_cache::ResolutionCache,
-            store::Store,
-        },
-        stage::connections::Connections,
+        config::images::{Settings, audience::Requester},
+        image::{registry::Registries, resolution_cache::ResolutionCache, store::Store},
+        stage::store::connections::Connections,
     };
 
     #[test]

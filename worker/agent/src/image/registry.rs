@@ -12,12 +12,12 @@ use proto::image::Digest;
 use serde::Deserialize;
 
 use super::{
-    ImageError, Mirror, Settings,
-    audience::Requester,
+    ImageError,
     ecr::{self, Ecr},
     lock, manifest,
     source::Body,
 };
+use crate::config::images::{Settings, audience::Requester, ecr_rule::region_of, mirror::Mirror};
 
 const ACCEPT: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json, */*";
@@ -188,7 +188,7 @@ impl Repository<'_> {
             .await
             .map_err(|failure| match (failure, &self.login) {
                 (ImageError::Denied, Login::Role) => ImageError::RoleDenied,
-                (ImageError::Denied, Login::Anonymous) if ecr::region_of(self.host).is_some() => {
+                (ImageError::Denied, Login::Anonymous) if region_of(self.host).is_some() => {
                     ImageError::NoRole
                 }
                 (failure, _) => failure,

@@ -11,13 +11,15 @@ use worker_core::Task;
 use worker_keeper::protocol::{self, RootAccess};
 
 use super::{
-    Entry, ImageError, Images, Pulled, account::Account, audience::Requester, error::brief,
-    manifest::Resolved, modes::Modes, mounts, process, pull::Pull, root, source::Source,
-    stop_signal, system_files, workdir::Workdir,
+    Entry, ImageError, Images, Pulled, account::Account, error::brief, manifest::Resolved,
+    modes::Modes, mounts, process, pull::Pull, root, source::Source, stop_signal, system_files,
+    workdir::Workdir,
 };
 use crate::{
-    attempt::{cleanup::WORK, launch::Launch, prepare::AttemptPaths},
+    config::images::audience::Requester,
     isolation::task_user::TaskUser,
+    launch::{Launch, paths::AttemptPaths},
+    layout::WORK,
     outage,
     session::connection::Coordinators,
     stage::Stage,

@@ -12,7 +12,8 @@ use millgrid_http::download::Origin;
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use tar::{EntryType, Header};
 
-use super::{audience::Requester, *};
+use super::*;
+use crate::config::images::audience::Requester;
 
 /// Entries are `FOLDER/`, `FILE=CONTENT`, `SYMBOLIC>TARGET`, `HARD~TARGET` and `DEVICE!`, all setuid and open to all.
 fn archive(entries: &str) -> Vec<u8> {

@@ -16,7 +16,7 @@ use worker_keeper::{
 };
 
 use super::{Pulled, modes::is_shareable, root};
-use crate::attempt::cleanup::IMAGE;
+use crate::layout::IMAGE;
 
 /// In a copy for a separate user, larger files are hard links if they are [shareable](is_shareable). The task can replace
 /// them, but not modify them.

@@ -6,54 +6,27 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use crate::config::keys::{Mode, Network};
 use worker_core::Key;
 use worker_keeper::{Support, TEMPORARY, protocol};
 
 use crate::{
-    attempt::{
-        cleanup::{STDERR, STDOUT},
-        fork_server, task_proxy,
+    config::{
+        Config,
+        keys::{Mode, Network},
     },
-    config::Config,
-    environment,
+    files,
     isolation::{
-        task_user,
-        users::{HOMES, Range, TaskUsers, homes},
+        socket,
+        users::{HOMES, homes},
     },
+    layout::{ENVIRONMENTS, SERVERS, STDERR, STDOUT},
+    unix_users::range::{Range, TaskUsers},
 };
 
 /// Sockets there lead to services that act for any user, and a read-only mount doesn't close a socket.
 const SERVICES: [&str; 2] = ["/run/dbus", "/run/user"];
 /// Files by which programs in an image resolve names as the machine does.
 pub const RESOLVER: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
-
-/// The configuration of the sandbox.
-#[derive(Debug, Clone)]
-pub struct SandboxSettings {
-    /// Whether tasks run in a sandbox.
-    pub mode: Mode,
-    /// The network; absent: without the metadata addresses, where the machine allows it.
-    pub network: Option<Network>,
-    /// Paths of the machine that stay writable; canonical.
-    pub writable: Vec<PathBuf>,
-    /// Paths that stay visible although they are in a folder that is private; canonical.
-    pub readable: Vec<PathBuf>,
-    /// The most processes and threads of one task.
-    pub processes: u32,
-    /// The size limit of one task's standard output and standard error together.
-    pub log_mib: u64,
-}
-
-impl SandboxSettings {
-    /// Whether the worker must not start without a sandbox. A restriction that the operator set is never dropped.
-    pub fn is_required(&self) -> bool {
-        self.mode == Mode::Required
-            || self
-                .network
-                .is_some_and(|network| network != Network::Shared)
-    }
-}
 
 /// The directories that an attempt writes to, and their limits.
 pub fn disk(
@@ -119,13 +92,13 @@ pub fn for_images(
 ) -> io::Result<protocol::Sandbox> {
     let wanted = &config.sandbox;
     let grid = match config.task_users {
-        TaskUsers::Worker => task_proxy::socket::path(&config.state_dir, false),
-        TaskUsers::Own(_) => config.state_dir.join(task_proxy::FOLDER),
+        TaskUsers::Worker => socket::path(&config.state_dir, false),
+        TaskUsers::Own(_) => config.state_dir.join(socket::FOLDER),
     };
-    let servers = config.state_dir.join(fork_server::FOLDER);
+    let servers = config.state_dir.join(SERVERS);
     // The folder must exist for roots to get a mount point of its kind.
     std::fs::create_dir_all(&servers)?;
-    let environments = config.state_dir.join(environment::FOLDER);
+    let environments = config.state_dir.join(ENVIRONMENTS);
     let homes = (config.task_users != TaskUsers::Worker).then(|| config.state_dir.join(HOMES));
     let shared = protocol::Network::Shared.into();
     let mut sandbox = protocol::Sandbox {
@@ -187,11 +160,7 @@ fn describe(config: &Config, users: Range) -> protocol::Sandbox {
     let wanted = &config.sandbox;
     let state = |name| config.state_dir.join(name);
     let writable = [state("tasks"), state(HOMES), config.scratch.clone()];
-    let readable = [
-        state(task_proxy::FOLDER),
-        state(fork_server::FOLDER),
-        state(environment::FOLDER),
-    ];
+    let readable = [state(socket::FOLDER), state(SERVERS), state(ENVIRONMENTS)];
     let hidden = [&config.state_dir, &config.secrets_dir]
         .into_iter()
         .flat_map(std::fs::canonicalize);
@@ -237,7 +206,7 @@ fn programs() -> Vec<PathBuf> {
                 .is_some_and(|above| above.starts_with(private))
         })
     };
-    all.filter(|place| is_hidden(place) && task_user::closed_above(place).is_none())
+    all.filter(|place| is_hidden(place) && files::closed_above(place).is_none())
         .collect()
 }
 

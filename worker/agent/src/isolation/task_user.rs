@@ -13,7 +13,7 @@
 //!
 //! A file that is hard-linked to the cache or to a fork server stays root's; the task can only read it.
 //!
-//! The task's group is always its private ID. Under an [account](super::accounts), the account's other processes therefore
+//! The task's group is always its private ID. Under an [account](crate::unix_users::accounts), the account's other processes therefore
 //! can't reach the directory, and neither can the members of its groups.
 
 use std::{
@@ -31,23 +31,21 @@ pub use worker_keeper::Rights;
 use worker_keeper::{TaskIds, protocol};
 
 use crate::{
-    attempt::{
-        cleanup::{HOME, SCRIPT, WORK},
-        task_proxy,
-    },
     config::Config,
     isolation::{
-        accounts::UnixAccount,
+        socket,
         users::{HOMES, homes},
     },
+    layout::{HOME, SCRIPT, SERVERS, WORK},
+    unix_users::accounts::UnixAccount,
 };
 
 /// The folders of the state directory, with their modes. Everything else is closed to other users.
 const FOLDERS: [(&str, u32); 5] = [
     ("tasks", 0o711),
-    ("servers", 0o711),
+    (SERVERS, 0o711),
     (HOMES, 0o711),
-    (task_proxy::FOLDER, 0o755),
+    (socket::FOLDER, 0o755),
     ("cache", 0o700),
 ];
 
@@ -77,12 +75,6 @@ pub fn open_ways(config: &Config) -> io::Result<()> {
         set(&config.scratch, 0o711)?;
     }
     Ok(())
-}
-
-/// The nearest ancestor of a path that other users can't traverse.
-pub fn closed_above(place: &Path) -> Option<&Path> {
-    let is_open = |folder: &Path| fs::metadata(folder).is_ok_and(|found| found.mode() & 0o001 != 0);
-    place.ancestors().skip(1).find(|folder| !is_open(folder))
 }
 
 impl TaskUser {

@@ -8,7 +8,6 @@
 
 mod claims;
 pub mod homes;
-mod range;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,13 +24,12 @@ use walkdir::WalkDir;
 use crate::{
     config::Config,
     files,
-    isolation::{
+    isolation::task_user::{self, Rights, TaskUser},
+    unix_users::{
         accounts::UnixAccount,
-        task_user::{self, Rights, TaskUser},
+        range::{Range, TaskUsers},
     },
 };
-
-pub use range::{Range, TaskUsers};
 
 /// The file in the state directory that maps owners to user ids.
 const FILE: &str = "users.json";

@@ -20,8 +20,8 @@ use worker_core::Key;
 
 use super::wakeups::Wakeups;
 use crate::{
-    attempt::cleanup::{STDERR, STDOUT},
     files,
+    layout::{STDERR, STDOUT},
 };
 
 /// The longest wait of a `follow` request; it is then answered even without data.

@@ -13,9 +13,8 @@ use std::{fs, io, path::Path, thread, time::SystemTime};
 use aws_smithy_types::{DateTime, date_time::Format};
 use rustix::fs::inotify;
 use serde::Deserialize;
-use tokio::sync::mpsc;
 
-use crate::{core_loop::Event, files};
+use crate::files;
 
 const FILE: &str = "spot-notice.json";
 const DONE: &str = "spot-notice.done";
@@ -30,7 +29,8 @@ struct InstanceAction {
 
 /// Tells the core loop of a notice that is there, and of each that comes. The thread sleeps until a file in the
 /// directory itself has changed, which is seldom; it ends with the core loop, or with the process.
-pub fn watch(state_dir: &Path, events: mpsc::UnboundedSender<Event>) -> io::Result<()> {
+/// `notify` gets the machine's termination time, and returns whether the loop still listens.
+pub fn watch(state_dir: &Path, notify: impl Fn(i64) -> bool + Send + 'static) -> io::Result<()> {
     let watch = inotify::init(inotify::CreateFlags::CLOEXEC)?;
     inotify::add_watch(
         &watch,
@@ -45,7 +45,7 @@ pub fn watch(state_dir: &Path, events: mpsc::UnboundedSender<Event>) -> io::Resu
             // The file is read at once and after every change: none is missed.
             loop {
                 if let Some(gone_ms) = read(&path)
-                    && events.send(Event::SpotNotice { gone_ms }).is_err()
+                    && !notify(gone_ms)
                 {
                     return;
                 }
@@ -131,13 +131,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    async fn next(events: &mut mpsc::UnboundedReceiver<Event>) -> i64 {
-        match events.recv().await.unwrap() {
-            Event::SpotNotice { gone_ms } => gone_ms,
-            other => panic!("{other:?}"),
-        }
-    }
-
     #[tokio::test]
     async fn a_notice_is_heard_whether_it_was_there_or_comes() {
         let folder = tempfile::tempdir().unwrap();
@@ -148,9 +141,9 @@ mod tests {
             r#"{"action": "terminate", "time": "2026-11-22T18:40:00Z"}"#,
         )
         .unwrap();
-        let (events, mut heard) = mpsc::unbounded_channel();
-        watch(folder.path(), events).unwrap();
-        assert_eq!(next(&mut heard).await, 1_795_372_800_000);
+        let (events, mut heard) = tokio::sync::mpsc::unbounded_channel();
+        watch(folder.path(), move |gone_ms| events.send(gone_ms).is_ok()).unwrap();
+        assert_eq!(heard.recv().await.unwrap(), 1_795_372_800_000);
         remove(folder.path());
         remove(folder.path());
         // An unreadable notice is skipped.
@@ -162,6 +155,6 @@ mod tests {
         )
         .unwrap();
         fs::rename(&new, &path).unwrap();
-        assert_eq!(next(&mut heard).await, 1_795_372_800_500);
+        assert_eq!(heard.recv().await.unwrap(), 1_795_372_800_500);
     }
 }

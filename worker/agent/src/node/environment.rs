@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::{HOSTS, MPICH_HOSTS, Node, programs::RSH};
-use crate::attempt::launch::Launch;
+use crate::launch::Launch;
 
 /// The variables of a node, except those that its job sets itself. `is_alias`: the task has an image's user.
 pub fn variables(

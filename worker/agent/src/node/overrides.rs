@@ -10,7 +10,7 @@ use proto::{
 };
 use worker_core::Task;
 
-use crate::attempt::launch::{GrantError, Values};
+use crate::launch::{GrantError, Values};
 
 /// The task's job, with the `node_overrides` of its rank applied.
 pub fn job_of(task: &Task) -> Cow<'_, Arc<GrantedJob>> {

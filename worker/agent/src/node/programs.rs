@@ -16,7 +16,7 @@ use super::make_folder;
 use crate::{
     config::{Config, keys::Network},
     files,
-    isolation::fixed_path::FIXED,
+    launch::fixed_path::FIXED,
 };
 
 /// The name of the launch agent.

@@ -14,7 +14,7 @@ use proto::v1::{
 };
 use worker_core::{AttemptError, outputs};
 
-use crate::{attempt::prepare, files, session::connection::Coordinators};
+use crate::{failure, files, session::connection::Coordinators};
 
 /// Bytes of blobs kept in memory: an array's tasks all want the same ones.
 const KEPT_BYTES: usize = 32 << 20;
@@ -150,7 +150,7 @@ pub async fn write(
         );
         AttemptError {
             retryable,
-            ..prepare::system(&format!("write `{path}`"), &error)
+            ..failure::system(&format!("write `{path}`"), &error)
         }
     })
 }

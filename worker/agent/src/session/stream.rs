@@ -14,10 +14,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic_types::StatusExt;
 use worker_core::Input;
 
-use crate::{
-    core_loop::Event,
-    session::connection::{ConnectError, Connection, Coordinators},
-};
+use crate::session::connection::{ConnectError, Connection, Coordinators};
 
 /// The response header with the leader's address, if that is another coordinator and has capacity for this worker.
 const LEADER: &str = "millgrid-leader";
@@ -40,7 +37,7 @@ impl Stream {
         number: u64,
         elsewhere: bool,
         grid: Arc<Coordinators>,
-        events: mpsc::UnboundedSender<Event>,
+        events: mpsc::UnboundedSender<impl From<Input> + Send + 'static>,
     ) -> Self {
         // The channel needs no bound: reports wait for acknowledgements, and log data is asked for.
         let (messages, outgoing) = mpsc::unbounded_channel();
@@ -50,7 +47,7 @@ impl Stream {
                 stream: number,
                 elsewhere: log_and_choose_next(number, ended),
             };
-            let _ = events.send(Event::Input(closed));
+            let _ = events.send(closed.into());
         });
 
         Self {
@@ -129,7 +126,7 @@ async fn carry(
     elsewhere: bool,
     grid: &Coordinators,
     outgoing: mpsc::UnboundedReceiver<WorkerMessage>,
-    events: &mpsc::UnboundedSender<Event>,
+    events: &mpsc::UnboundedSender<impl From<Input>>,
 ) -> Result<(), End> {
     let Connection {
         channel,
@@ -143,7 +140,7 @@ async fn carry(
     tracing::debug!(stream = number, endpoint, "connected");
 
     // The core must send first: a coordinator may not respond before it has read the first message.
-    let _ = events.send(Event::Input(Input::StreamOpened { stream: number }));
+    let _ = events.send(Input::StreamOpened { stream: number }.into());
     let response = client
         .session(UnboundedReceiverStream::new(outgoing))
         .await
@@ -170,7 +167,7 @@ async fn carry(
                 is_session_open |= matches!(message.message, Some(Message::Opened(_)));
 
                 let input = Input::Received { stream: number, message };
-                if events.send(Event::Input(input)).is_err() {
+                if events.send(input.into()).is_err() {
                     return Ok(());
                 }
             }

@@ -6,6 +6,9 @@
 //! *Invariant*: an attempt writes under its own number alone, and deletes or aborts only what sorts before the next
 //! number. A zombie can therefore neither replace nor hide a successor's checkpoint.
 
+pub(super) mod archive;
+pub(super) mod sparse;
+
 use std::{
     collections::HashMap,
     fs::{self, File},
@@ -19,11 +22,11 @@ use futures::{TryStreamExt, future::BoxFuture, stream};
 use worker_core::{Key, outputs::parts};
 use worker_keeper::TaskIds;
 
+use self::archive::{ArchiveError, Snapshot};
 use super::{
     MAX_TRANSFERS, PART_LEN, Stage, StageFailure,
-    archive::{self, ArchiveError, Snapshot},
-    object::ObjectUrl,
-    upload::{Part, Upload, part_len},
+    output::upload::{Part, Upload, part_len},
+    store::object::ObjectUrl,
 };
 use crate::{files, isolation::task_user::Rights, outage, session::session_record::SessionRecord};
 

@@ -7,6 +7,8 @@ use aws_sdk_s3::{
     error::{ProvideErrorMetadata, SdkError},
 };
 use millgrid_aws::{objects::Denial, root_cause};
+use proto::v1::Cause;
+use worker_core::AttemptError;
 
 /// A failure of staging.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -212,4 +214,18 @@ fn one_line(mut text: String) -> String {
     // The report's own bound is 1 KiB.
     text.truncate(text.floor_char_boundary(900));
     text.replace(|character: char| character.is_control(), " ")
+}
+
+/// A failure of staging as the cause of an attempt's end.
+pub fn staging(cause: Cause, failure: StageFailure) -> AttemptError {
+    AttemptError {
+        cause,
+        detail: failure.detail,
+        retryable: failure.retryable,
+    }
+}
+
+/// A failure to fetch something as the cause of an attempt's end.
+pub fn stage_in_error(failure: StageFailure) -> AttemptError {
+    staging(Cause::StageIn, failure)
 }

@@ -1,5 +1,13 @@
 //! Stages inputs into a task's directory.
 
+pub(super) mod cache;
+pub(super) mod checksum;
+pub(super) mod download;
+pub(super) mod locality;
+pub(super) mod replaced;
+pub mod spare_space;
+pub(super) mod web;
+
 use std::path::Path;
 
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
@@ -7,15 +15,15 @@ use proto::{folders::Use, v1::InputVersion};
 use tokio::sync::Semaphore;
 use worker_core::outputs::parts;
 
+use self::{
+    download::{Cached, Head},
+    replaced::JobOutput,
+};
 use super::{
     MAX_REQUESTS, ResolvedInput, Stage, StageFailure, StagedInputs,
-    connections::Allowance,
-    download::{Cached, Head},
-    object::ObjectUrl,
-    replaced::JobOutput,
-    web,
+    store::{connections::Allowance, object::ObjectUrl},
 };
-use crate::{files, stage::progress};
+use crate::{files, outage::progress};
 
 /// Keeps downloaded inputs out of a task's directory until the files that they may replace are there.
 pub struct Gate(Semaphore);

@@ -4,6 +4,9 @@
 //! object appears a second or so later. A log is read from its spool when it is uploaded, and the spool is free
 //! to go only after that. Until then a note on disk says what was promised, for the agent after this one.
 
+pub(super) mod copies;
+pub(super) mod log_journal;
+
 use std::{
     fs,
     io::{self, Read},
@@ -25,18 +28,14 @@ use tokio::{
     sync::{Semaphore, mpsc},
 };
 
-use super::{
-    Stage, StageFailure,
-    log_journal::{Note, Notes},
-};
-
+pub use self::log_journal::{LeftLog, Leftover, leftovers};
+use self::log_journal::{Note, Notes};
+use super::{Stage, StageFailure};
 use crate::{
     files,
     logs::spools::{has_time_index, time_index},
     outage::Backoff,
 };
-
-pub use super::log_journal::{LeftLog, Leftover, leftovers};
 
 /// From this size on, a log is stored as its own object, and so is the log of the task's other stream.
 const OWN_OBJECT_BYTES: u64 = 256 << 10;

@@ -1,5 +1,12 @@
 //! Uploads a task's outputs without making them visible yet.
 
+pub mod failed_files;
+pub(super) mod select;
+pub mod staged_files;
+pub(super) mod stale_uploads;
+pub mod streaming;
+pub(super) mod upload;
+
 use std::{
     collections::{BTreeSet, HashMap},
     path::{Path, PathBuf},
@@ -10,14 +17,12 @@ use futures::{StreamExt, stream};
 use proto::{folders::Use, v1};
 use worker_keeper::TaskIds;
 
+use self::{select::Selected, staged_files::StagedFiles, streaming::Streamed};
 use super::{
     MAX_REQUESTS, MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels,
-    object::ObjectUrl,
-    select::{self, Selected},
-    staged_files::StagedFiles,
-    streaming::Streamed,
+    store::object::ObjectUrl,
 };
-use crate::{isolation::task_user::Rights, node::StartTime, stage::progress};
+use crate::{isolation::task_user::Rights, node::StartTime, outage::progress};
 
 /// The longest that a failure waits for its uploads to be aborted; the rest goes on in the background.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -15,7 +15,11 @@ use std::{
 use proto::v1::Archive;
 use tokio::task::spawn_blocking;
 
-use super::{Stage, StageFailure, cache::check_space, object::ObjectUrl, spare_space};
+use super::{
+    Stage, StageFailure,
+    input::{cache::check_space, spare_space},
+    store::object::ObjectUrl,
+};
 use crate::files;
 
 /// The place of an archive's bytes on S3.

@@ -11,7 +11,7 @@ use proto::v1::{Cause, Manifest};
 use worker_core::{AttemptError, Task};
 
 use super::{Lookup, Versions, key_as};
-use crate::attempt::prepare::staging;
+use crate::stage::failure::staging;
 
 /// The longest that a task waits for its link to be stored.
 const TIMEOUT: Duration = Duration::from_secs(10);

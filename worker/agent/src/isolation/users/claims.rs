@@ -9,7 +9,7 @@ use std::{
 
 use rustix::fs::{FlockOperation, flock};
 
-use super::Range;
+use crate::unix_users::range::Range;
 
 /// The folder of claims, shared by all workers of the machine.
 pub const FOLDER: &str = "/var/lib/millgrid-task-users";

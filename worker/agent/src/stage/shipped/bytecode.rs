@@ -21,7 +21,7 @@ use crate::{
     isolation::task_user::Rights,
     stage::{
         Stage,
-        cache::{Claim, check_space},
+        input::cache::{Claim, check_space},
     },
 };
 

@@ -6,7 +6,7 @@ use dev_s3::{Habits, Identity};
 use proto::v1::{Folders, ResultQuota};
 
 use super::{folders::uploading, *};
-use crate::stage::superseded::LaterAttempt;
+use crate::stage::results::superseded::LaterAttempt;
 
 const KEY: [u8; 32] = [7; 32];
 const FAILED: &str = ".grid/failed/ann/c/7/";

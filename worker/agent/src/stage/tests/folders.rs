@@ -6,7 +6,7 @@ use proto::v1::Folders;
 use tokio::runtime::Handle;
 
 use super::*;
-use crate::stage::streaming::{Source, Streamer};
+use crate::stage::output::streaming::{Source, Streamer};
 
 /// The stage of an owner who writes below their name, and reads `ref/` too.
 pub fn stage_of(grid: &Grid, owner: &str) -> Stage {

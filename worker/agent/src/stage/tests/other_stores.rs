@@ -8,7 +8,7 @@ use super::{
     mock_aws::{self, MockAws, bucket, denied},
     *,
 };
-use crate::stage::superseded::LaterAttempt;
+use crate::stage::results::superseded::LaterAttempt;
 
 const NOT_FOUND: &str = "404|server: mock|";
 

@@ -9,9 +9,11 @@ use super::{
     *,
 };
 use crate::stage::{
-    failed_files::FailedAttempt,
-    streaming::{Source, Streamer},
-    superseded::LaterAttempt,
+    output::{
+        failed_files::FailedAttempt,
+        streaming::{Source, Streamer},
+    },
+    results::superseded::LaterAttempt,
 };
 
 fn results(job: u64) -> ResolvedOutput {

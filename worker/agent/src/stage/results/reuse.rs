@@ -1,0 +1,436 @@
+//! The part of `reuse` that is on S3: versions of inputs, and a record of the published outputs under each key.
+
+use std::{collections::BTreeMap, path::Path, time::Duration};
+
+use aws_sdk_s3::{operation::head_object::HeadObjectOutput, primitives::DateTime};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use millgrid_aws::objects::is_executable;
+use prost::Message;
+use proto::{
+    folders::Use,
+    v1::{Manifest, ManifestEntry},
+};
+
+use crate::stage::{
+    MAX_REQUESTS, ResolvedInput, ResolvedOutput, Stage, StageFailure, UploadLabels,
+    output::upload::{ORIGIN, Original},
+    store::object::ObjectUrl,
+};
+
+/// A longer record is neither written nor read.
+const RECORD_BYTES: usize = 16 << 20;
+/// A task with more objects as its inputs is not reused.
+const INPUT_OBJECTS: usize = 100_000;
+/// The longest that the success of a task waits for its record to be stored.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// One object that a task reads, as it is now.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct InputVersion {
+    /// The object's path in the task's directory.
+    pub path: String,
+    /// The object's address; empty for the output of a job, whose address may hold that job's number.
+    pub source: String,
+    /// The ETag, which for a reused output is that of its original. Empty for a file from the web, whose address holds its checksum.
+    pub etag: String,
+    /// Whether the object is marked as executable.
+    pub executable: bool,
+    /// Time and version id: they tell when an object was replaced and put back.
+    pub written: (Option<DateTime>, Option<String>),
+}
+
+/// The outputs that a task has published. A record without objects is void.
+#[derive(Message)]
+struct Record {
+    #[prost(uint64, tag = "1")]
+    job: u64,
+    /// The entries: without an upload, and with the object's ETag alone in `part_etags`.
+    #[prost(message, repeated, tag = "2")]
+    objects: Vec<ManifestEntry>,
+    /// As in the manifest of the task that ran.
+    #[prost(bytes = "bytes", tag = "3")]
+    provenance_hash: Bytes,
+}
+
+/// A recorded object that is still as it was published, and the key at which a reused task needs it.
+struct CheckedOutput {
+    entry: ManifestEntry,
+    etag: String,
+    /// The [`ORIGIN`] of a copy. Under KMS a copy gets a new ETag, which alone would make the task's dependents run again.
+    origin: String,
+    executable: bool,
+    reader: Stage,
+    target: ObjectUrl,
+    writer: Stage,
+}
+
+impl Stage {
+    /// The versions of all objects that these inputs stand for. Nothing is downloaded.
+    pub async fn versions(
+        &self,
+        inputs: Vec<ResolvedInput>,
+        grid_prefix: &str,
+    ) -> Result<Vec<InputVersion>, StageFailure> {
+        let mut objects = Vec::new();
+        for input in inputs {
+            let is_prefix = input.source.ends_with('/');
+            if is_prefix {
+                objects.extend(self.inputs_below(&input, grid_prefix).await?);
+            } else {
+                objects.push(input);
+            }
+
+            if objects.len() > INPUT_OBJECTS {
+                let what = format!("more than {INPUT_OBJECTS} objects");
+                return Err(StageFailure::permanent("inputs", what));
+            }
+        }
+
+        stream::iter(objects)
+            .map(|input| self.version(input, grid_prefix))
+            .buffered(MAX_REQUESTS)
+            .try_collect()
+            .await
+    }
+
+    /// An input for each object below the prefix that `input` names, except directory markers and the grid's own objects.
+    async fn inputs_below(
+        &self,
+        input: &ResolvedInput,
+        grid_prefix: &str,
+    ) -> Result<Vec<ResolvedInput>, StageFailure> {
+        let prefix = ObjectUrl::parse(&input.source)?;
+        prefix.check_free(grid_prefix)?;
+        self.check_folder(Use::Read, &prefix)?;
+
+        let mut inputs = Vec::new();
+        for object in self.list(&input.source).await? {
+            if object.key.ends_with('/') || object.check_free(grid_prefix).is_err() {
+                continue;
+            }
+
+            let source = object.to_string();
+            let relative = source.strip_prefix(&input.source).unwrap_or(&source);
+            let path = format!("{}/{relative}", input.path);
+            inputs.push(ResolvedInput {
+                source,
+                path,
+                etag: None,
+                job: None,
+            });
+        }
+        Ok(inputs)
+    }
+
+    async fn version(
+        &self,
+        input: ResolvedInput,
+        grid_prefix: &str,
+    ) -> Result<InputVersion, StageFailure> {
+        let ResolvedInput {
+            source,
+            path,
+            etag: pinned,
+            job,
+        } = input;
+        if source.starts_with(proto::web::SCHEME) {
+            return Ok(InputVersion {
+                path,
+                source,
+                ..InputVersion::default()
+            });
+        }
+        let object = ObjectUrl::parse(&source)?;
+        let stage = self.for_object(Use::Read, &object, job, grid_prefix)?;
+        let (etag, head) = stage.inspect(&object, pinned.as_deref()).await?;
+
+        // Only a worker has written a job's output. Any other object may have kept its metadata through an edit.
+        let (source, etag) = match (pinned, origin_of(&head)) {
+            (Some(_), Some(origin)) => (String::new(), format!("\"{origin}\"")),
+            (Some(_), None) => (String::new(), etag),
+            (None, _) => (source, etag),
+        };
+        let executable = is_executable(head.metadata());
+        Ok(InputVersion {
+            path,
+            source,
+            etag,
+            executable,
+            written: (head.last_modified, head.version_id),
+        })
+    }
+
+    /// The ETag and the head of an object; fails unless the owner may read it and it has the `expected` ETag.
+    async fn inspect(
+        &self,
+        object: &ObjectUrl,
+        expected: Option<&str>,
+    ) -> Result<(String, HeadObjectOutput), StageFailure> {
+        self.check_folder(Use::Read, object)?;
+        let url = object.to_string();
+        let head = Box::pin(self.head_object(object, None, None)).await?;
+        let etag = head
+            .e_tag
+            .clone()
+            .ok_or_else(|| StageFailure::of_omission(&url, "the object's ETag"))?;
+        if expected.is_some_and(|expected| expected.trim_matches('"') != etag.trim_matches('"')) {
+            return Err(StageFailure::permanent(
+                &url,
+                "the object has been replaced",
+            ));
+        }
+        Ok((etag, head))
+    }
+
+    /// The ETag of a recorded object that is still as it was published. After a failure another attempt can run the task.
+    pub(in crate::stage) async fn check_recorded(
+        &self,
+        entry: &ManifestEntry,
+    ) -> Result<String, StageFailure> {
+        let found = self.inspect_recorded(entry).await;
+        found.map(|(etag, _)| etag).map_err(|failure| StageFailure {
+            retryable: true,
+            ..failure
+        })
+    }
+
+    async fn inspect_recorded(
+        &self,
+        entry: &ManifestEntry,
+    ) -> Result<(String, HeadObjectOutput), StageFailure> {
+        self.inspect(
+            &ObjectUrl::of_entry(entry),
+            Some(entry.part_etags.first().map_or("", String::as_str)),
+        )
+        .await
+    }
+
+    /// A manifest that gives a task the outputs recorded under `key`. Objects that belong at other keys now are copied, and
+    /// appear like any upload when the attempt was accepted. `None`: there is no record. A failure says why the task has
+    /// to run although there may be one.
+    pub async fn recall(
+        &self,
+        key: &[u8],
+        outputs: &[ResolvedOutput],
+        labels: &UploadLabels,
+        grid_prefix: &str,
+    ) -> Result<Option<Manifest>, StageFailure> {
+        let record: Record = self.read_record(&record_url(key, grid_prefix)?).await?;
+        if record.objects.is_empty() || record.job == 0 {
+            return Ok(None);
+        }
+        if record.job == labels.job {
+            return Err(StageFailure::permanent(
+                "the recorded outputs are this job's own",
+                "a retry runs again",
+            ));
+        }
+        let copied = self
+            .copy_recorded(&record, outputs, labels, grid_prefix)
+            .await;
+        let manifest = copied.map_err(|failure| StageFailure {
+            detail: format!("the outputs of job {} can't be used: {failure}", record.job),
+            ..failure
+        })?;
+        let copying =
+            self.copy_provenance(&record.provenance_hash, record.job, labels.job, grid_prefix);
+        let provenance_hash = Box::pin(copying).await;
+        Ok(Some(Manifest {
+            provenance_hash,
+            reuse_key: key.to_vec().into(),
+            reused_job_id: record.job,
+            ..manifest
+        }))
+    }
+
+    /// Checks all recorded objects, copies them and stores the manifest. A failure takes the copies back.
+    async fn copy_recorded(
+        &self,
+        record: &Record,
+        outputs: &[ResolvedOutput],
+        labels: &UploadLabels,
+        grid_prefix: &str,
+    ) -> Result<Manifest, StageFailure> {
+        let targets = targets(&record.objects, outputs)?;
+        let checks = stream::iter(targets).map(|(entry, target, to_grid)| {
+            let results_of = to_grid.then_some(labels.job);
+            self.check_output(entry, record.job, target, results_of, grid_prefix)
+        });
+        let checked: Vec<CheckedOutput> = checks.buffered(MAX_REQUESTS).try_collect().await?;
+
+        let mut entries = Vec::new();
+        let copies = stream::iter(checked).map(|output| output.copy(labels));
+        let copied = copies
+            .buffered(MAX_REQUESTS)
+            .map_ok(|entry| entries.push(entry))
+            .try_collect()
+            .await;
+
+        let stored = match copied {
+            Ok(()) => {
+                let manifest = Manifest {
+                    entries: entries.clone(),
+                    ..Manifest::default()
+                };
+                self.store_manifest(manifest, grid_prefix).await
+            }
+            Err(failure) => Err(failure),
+        };
+
+        if stored.is_err() {
+            // An entry without an upload is the recorded object itself.
+            entries.retain(|entry| !entry.upload_id.is_empty());
+            self.take_back(entries, labels.job, grid_prefix).await;
+        }
+        stored
+    }
+
+    /// Checks that an output of `recorded_job` is unchanged, and may be copied to `target`. `results_of` is the job among
+    /// whose results the target lies, if any.
+    async fn check_output(
+        &self,
+        entry: ManifestEntry,
+        recorded_job: u64,
+        target: ObjectUrl,
+        results_of: Option<u64>,
+        grid_prefix: &str,
+    ) -> Result<CheckedOutput, StageFailure> {
+        // A record's key covers the owner, so the recorded job is this owner's.
+        let source = ObjectUrl::of_entry(&entry);
+        let reader = self.for_object(Use::Read, &source, Some(recorded_job), grid_prefix)?;
+        let writer = self.for_object(Use::Write, &target, results_of, grid_prefix)?;
+
+        let (etag, head) = reader.inspect_recorded(&entry).await?;
+        let origin = origin_of(&head).unwrap_or(etag.trim_matches('"'));
+
+        Ok(CheckedOutput {
+            origin: origin.to_owned(),
+            executable: is_executable(head.metadata()),
+            entry,
+            etag,
+            reader,
+            target,
+            writer,
+        })
+    }
+
+    /// Reads a record; one that is missing or damaged is empty. Workers may not list the records, so S3 may answer 403
+    /// for a missing one.
+    pub async fn read_record<T: Message + Default>(&self, url: &str) -> Result<T, StageFailure> {
+        match self.get_object(url, RECORD_BYTES).await {
+            Ok(encoded) => Ok(T::decode(encoded).unwrap_or_default()),
+            Err(failure) if failure.retryable => Err(failure),
+            Err(_) => Ok(T::default()),
+        }
+    }
+
+    /// Records the outputs that a task has made and published with these `etags`. Voids a record whose outputs could not be
+    /// published again, so that the next attempt runs. A failure here costs a later run and nothing else.
+    pub(in crate::stage) async fn update_record(
+        &self,
+        manifest: &Manifest,
+        entries: Vec<ManifestEntry>,
+        etags: Option<&[String]>,
+        job: u64,
+        grid_prefix: &str,
+    ) {
+        let published = |(entry, etag): (ManifestEntry, &String)| ManifestEntry {
+            upload_id: String::new(),
+            part_etags: vec![etag.clone()],
+            ..entry
+        };
+        let objects = match (manifest.reused_job_id, etags) {
+            (0, Some(etags)) => entries.into_iter().zip(etags).map(published).collect(),
+            (1.., None) => Vec::new(),
+            (0, None) | (1.., Some(_)) => return,
+        };
+        let record = Record {
+            job,
+            objects,
+            provenance_hash: manifest.provenance_hash.clone(),
+        }
+        .encode_to_vec();
+        let stored = async {
+            let url = record_url(&manifest.reuse_key, grid_prefix)?;
+            if record.len() > RECORD_BYTES {
+                return Err(StageFailure::permanent(&url, "too many outputs"));
+            }
+            let put =
+                tokio::time::timeout(RECORD_TIMEOUT, self.put_object(&url, record.into())).await;
+            put.map_err(|elapsed| StageFailure::transient(&url, elapsed))?
+        };
+        if let Err(failure) = stored.await {
+            tracing::warn!(job, %failure, "cannot record outputs for reuse");
+        }
+    }
+}
+
+impl CheckedOutput {
+    /// The entry for the target, with the upload of a copy unless the object is there already.
+    async fn copy(self, labels: &UploadLabels) -> Result<ManifestEntry, StageFailure> {
+        if ObjectUrl::of_entry(&self.entry) == self.target {
+            return Ok(ManifestEntry {
+                upload_id: String::new(),
+                ..self.entry
+            });
+        }
+
+        let original = Original {
+            reader: &self.reader,
+            entry: &self.entry,
+            checksum: Some(self.entry.checksum),
+            etag: &self.etag,
+            version: None,
+            executable: self.executable,
+            origin: Some(self.origin.as_str()),
+        };
+        self.writer.upload_copy(original, self.target, labels).await
+    }
+}
+
+fn origin_of(head: &HeadObjectOutput) -> Option<&str> {
+    head.metadata()?.get(ORIGIN).map(String::as_str)
+}
+
+/// Each recorded object with the place that `outputs` give its file, and whether the grid has chosen that place.
+fn targets(
+    objects: &[ManifestEntry],
+    outputs: &[ResolvedOutput],
+) -> Result<Vec<(ManifestEntry, ObjectUrl, bool)>, StageFailure> {
+    let files: BTreeMap<&str, &ManifestEntry> = objects
+        .iter()
+        .map(|entry| (entry.path.as_str(), entry))
+        .collect();
+    let mut targets = BTreeMap::new();
+    for output in outputs {
+        let glob = output.parse_glob()?;
+        for (path, entry) in files.iter().filter(|(path, _)| glob.names(Path::new(path))) {
+            let target = output.object(&glob, path)?;
+            let other = targets.insert(
+                target.to_string(),
+                ((*entry).clone(), target, output.to_grid),
+            );
+            if other.is_some_and(|(other, ..)| other.path != *path) || targets.len() > objects.len()
+            {
+                return Err(StageFailure::permanent(
+                    path,
+                    "has no key of its own among the outputs",
+                ));
+            }
+        }
+    }
+    if targets.len() < objects.len() {
+        return Err(StageFailure::permanent(
+            "reuse",
+            "the record holds files that no output names",
+        ));
+    }
+    Ok(targets.into_values().collect())
+}
+
+fn record_url(key: &[u8], grid_prefix: &str) -> Result<String, StageFailure> {
+    let key =
+        blake3::Hash::from_slice(key).map_err(|error| StageFailure::permanent("reuse", error))?;
+    Ok(format!("{grid_prefix}manifests/reuse/{}", key.to_hex()))
+}

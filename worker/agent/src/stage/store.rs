@@ -1,0 +1,9 @@
+//! Requests to the object store: their clients, credentials and limits.
+
+pub mod connections;
+pub(super) mod direct;
+pub mod memory;
+pub(super) mod object;
+pub(super) mod owner;
+pub(super) mod reading;
+pub(super) mod requests;
