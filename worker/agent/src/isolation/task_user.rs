@@ -13,8 +13,8 @@
 //!
 //! A file that is hard-linked to the cache or to a fork server stays root's; the task can only read it.
 //!
-//! The task's group is always its private ID. Under an [account](crate::unix_users::accounts), the account's other processes therefore
-//! can't reach the directory, and neither can the members of its groups.
+//! The attempt's directory always has the task's private ID as its group. Under an [account](crate::unix_users::accounts),
+//! the account's other processes therefore can't reach the directory, and neither can the members of its groups.
 
 use std::{
     fs::{self, Permissions},
@@ -128,6 +128,14 @@ impl TaskUser {
             .map_or(self.user, |account| account.user)
     }
 
+    /// The group of the task's files. Under an account it is never the private ID: `cp -a` and `mv` would carry that into
+    /// the account's home, and a later task of another owner gets the same ID.
+    fn file_group(&self) -> u32 {
+        self.account
+            .as_ref()
+            .map_or(self.user, |account| account.group)
+    }
+
     /// The variables that describe the task's user; the agent's own values would be wrong.
     pub fn environment(&self) -> Vec<Bytes> {
         let home = self.home.display();
@@ -150,14 +158,15 @@ impl TaskUser {
     pub fn pass_on(&self, directory: &Path) -> io::Result<()> {
         lchown(directory, None, Some(self.user))?;
         let owner = self.file_owner();
+        let group = self.file_group();
         [WORK, HOME]
             .iter()
-            .try_for_each(|name| lchown(directory.join(name), Some(owner), Some(self.user)))
+            .try_for_each(|name| lchown(directory.join(name), Some(owner), Some(group)))
     }
 
     /// Gives the task its directory, and its scratch directory if it has one. Call it before the task starts.
     pub fn hand_over(&self, directory: &Path, scratch: Option<&Path>) -> io::Result<()> {
-        let give = |folder: &Path| give_to(folder, self.file_owner(), self.user);
+        let give = |folder: &Path| give_to(folder, self.file_owner(), self.file_group());
 
         match fs::create_dir(&self.home) {
             Ok(()) => give(&self.home)?,
@@ -168,7 +177,7 @@ impl TaskUser {
         give(&directory.join(WORK))?;
         let script = directory.join(SCRIPT);
         if script.exists() {
-            show(&script, self.user)?;
+            show(&script, self.file_group())?;
         }
         // This comes last, because it opens the directory to the task.
         lchown(directory, None, Some(self.user))?;
@@ -386,7 +395,7 @@ mod tests {
         let task_user = TaskUser::of_account(Arc::new(account), USER, &directory);
         task_user.hand_over(&directory, None).unwrap();
         assert_eq!(owner(&directory), (0, USER, 0o710));
-        assert_eq!(owner(&directory.join(WORK)), (PERSON, USER, 0o700));
+        assert_eq!(owner(&directory.join(WORK)), (PERSON, LAB, 0o700));
 
         let can_read = |ids: &TaskIds, path: &Path| {
             let _rights = Rights::of_task(ids).unwrap();

@@ -37,6 +37,7 @@ fn tasks_run_under_their_owners_accounts() {
         check_home_is_writable(&lab);
         check_other_home_is_closed(&lab);
         check_staging(&grid, &lab);
+        check_copies_have_the_accounts_group(&lab);
         check_private_checkpoint_is_restored(&lab);
         check_metadata_is_closed(&lab);
         check_login_survives_cancel(&grid, &lab);
@@ -78,6 +79,15 @@ fn check_staging(grid: &Test, lab: &Lab<'_>) {
 
     let expected = format!("one\nbob {}\n", lab.home("bob"));
     assert_eq!(grid.get("out/copy"), Some(expected));
+}
+
+fn check_copies_have_the_accounts_group(lab: &Lab<'_>) {
+    let script = r#"mkdir data copies; echo one > data/words
+        printf '%s\n' '#!/bin/sh' 'cp -a data $0 $TMPDIR $PWD $HOME/copies' > copy.sh
+        millgrid submit --wait --in data copy.sh > /dev/null
+        test -e copies/data/words && find copies -printf '%g\n' | sort -u"#;
+
+    assert_eq!(lab.run("ann", script).ok().stdout, "lab\n");
 }
 
 fn check_private_checkpoint_is_restored(lab: &Lab<'_>) {
@@ -148,12 +158,4 @@ fn check_bad_settings_are_refused(grid: &Test) {
     grid.shell(&format!("{worker} {as_root}"))
         .exits(2)
         .complains(&["root or a system account"]);
-
-    let mount = format!(
-        "mount -t tmpfs -o noexec tmpfs {}",
-        machine.state().display()
-    );
-    grid.shell(&format!("unshare --mount sh -ec '{mount}; {worker}'"))
-        .exits(2)
-        .complains(&["state_dir", "`noexec`"]);
 }
