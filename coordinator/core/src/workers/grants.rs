@@ -327,11 +327,8 @@ impl InstructionMessages {
         let worker_lacks_spec = sent_specs.insert(job, version, spec.encoded_len());
         if worker_lacks_spec {
             self.current_bytes += spec.encoded_len();
-            self.current.jobs.push(GrantedJob {
-                resources: Some(version.resources),
-                time_limit_ms: version.time_limit_ms,
-                ..spec.for_worker(sent_specs.release)
-            });
+            let granted = version.applied_to(spec.for_worker(sent_specs.release));
+            self.current.jobs.push(granted);
         }
         Some(spec)
     }
@@ -446,6 +443,8 @@ struct SpecVersion {
     revision: u32,
     resources: Resources,
     time_limit_ms: u64,
+    /// A worker checks prefetched inputs again for tasks that run one at a time.
+    max_running: u32,
 }
 
 #[derive(Debug)]
@@ -463,7 +462,18 @@ impl SpecVersion {
             revision,
             resources,
             time_limit_ms,
+            max_running: state.max_running(key.job_id)?,
         })
+    }
+
+    /// The job as it was submitted, with the parts that have changed since.
+    fn applied_to(self, mut job: GrantedJob) -> GrantedJob {
+        job.resources = Some(self.resources);
+        job.time_limit_ms = self.time_limit_ms;
+        if let Some(spec) = &mut job.spec {
+            spec.max_running = self.max_running;
+        }
+        job
     }
 }
 

@@ -75,6 +75,11 @@ impl State {
             .map(|job| job.settings.requirements.time_limit_ms)
     }
 
+    /// The most tasks of a job that may run at once, as changed since the submit; 0: no limit.
+    pub fn max_running(&self, id: u64) -> Option<u32> {
+        self.jobs.get(id).map(|job| job.settings.max_running)
+    }
+
     /// The sessions that hold leases of a job, by number.
     pub fn sessions_of(&self, id: u64) -> BTreeSet<u64> {
         let records = self

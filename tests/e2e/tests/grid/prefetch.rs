@@ -61,15 +61,26 @@ fn a_prefetched_task_is_queued_and_reads_the_result_that_is_current_at_its_grant
 fn tasks_that_run_in_turn_read_what_their_predecessors_wrote() {
     let grid = Grid::start(Options {
         workers: 1,
+        cpus: 1,
         ..Options::default()
     });
+
+    check_chain(&grid, "--array=0-2%1", |_| {});
+    check_chain(&grid, "--array=0-2", |id| {
+        grid.shell(&format!("millgrid job set {id} --max-running 1"))
+            .ok();
+    });
+}
+
+/// Runs three tasks that append to one object. `change` is called once the later ones have prefetched it.
+fn check_chain(grid: &Grid, array: &str, change: impl Fn(u64)) {
     grid.put("chain/state", "start\n");
     let script = format!(
         "(cat before; echo {{index}}) > state; until [ -e {work}/go ]; do sleep 0.05; done",
         work = grid.work().display()
     );
     let options = [
-        "--array=0-2%1",
+        array,
         "--in=s3://dev/chain/state:before",
         "--out=state=s3://dev/chain/",
     ];
@@ -81,10 +92,16 @@ fn tasks_that_run_in_turn_read_what_their_predecessors_wrote() {
         SHORT_TIMEOUT,
         || grid.shell(&copies).stdout.trim() == "3",
     );
+    change(id);
     fs::write(grid.file("go"), "").unwrap();
 
     grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.get("chain/state").unwrap(), "start\n0\n1\n2\n");
+
+    fs::remove_file(grid.file("go")).unwrap();
+    until("the inputs are deleted", SHORT_TIMEOUT, || {
+        grid.shell(&copies).stdout.trim() == "0"
+    });
 }
 
 /// Whether a worker has a file of this name for a task that it hasn't been granted.
