@@ -18,6 +18,7 @@ use crate::{
     core_loop,
     machine::gpus::Inventory,
     stage::store::memory,
+    state_dir,
 };
 
 /// The exit code for an invalid configuration.
@@ -115,6 +116,7 @@ fn run(config: Config, credentials: Option<JoinCredentials>) -> ExitCode {
     start_log(config.log);
     tracing::info!(config = %config.redacted(), "starts");
     certificate::look_at(&config.cert_pem);
+    state_dir::warn_of_noexec(&config.state_dir);
     if credentials.is_some() {
         joining::warn_of_labels(&config);
     }

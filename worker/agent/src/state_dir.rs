@@ -13,7 +13,7 @@ use std::{
 };
 
 use proto::v1::Machine;
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, StatVfsMountFlags, flock, statvfs};
 use serde::{Deserialize, Serialize};
 
 use crate::files;
@@ -153,6 +153,20 @@ fn hardware() -> String {
     blake3::hash(facts.join("\n").as_bytes())
         .to_hex()
         .to_string()
+}
+
+/// Warns if no program can be started from the state directory, which holds the scripts, images and environments of tasks.
+pub fn warn_of_noexec(state_dir: &Path) {
+    let is_noexec =
+        statvfs(state_dir).is_ok_and(|disk| disk.f_flag.contains(StatVfsMountFlags::NOEXEC));
+
+    if is_noexec {
+        tracing::warn!(
+            "`{}` is mounted with `noexec`, so scripts with `#!`, shipped programs, images and environments will fail here; \
+             choose another `state_dir`, or remount it with `exec`",
+            state_dir.display()
+        );
+    }
 }
 
 #[cfg(test)]

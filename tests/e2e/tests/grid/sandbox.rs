@@ -6,6 +6,7 @@ mod escapes;
 mod gpus;
 mod lab;
 mod limits;
+mod noexec;
 mod races;
 
 use std::{

@@ -10,7 +10,6 @@ use std::{
 
 use client::JoinToken;
 use proto::{sizes, v1::Capacity};
-use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::{
     config::{
@@ -255,7 +254,6 @@ fn check(written: Keys) -> Result<Config, Problem> {
 
     let state_dir = written.state_dir.ok_or(Problem::Missing("state_dir"))?;
     let state_dir = make("state_dir", state_dir)?;
-    check_executable(&state_dir)?;
     let scratch = written.scratch.unwrap_or_else(|| state_dir.join("scratch"));
     let scratch = make("scratch", scratch)?;
     let secrets_dir = written.secrets_dir.unwrap_or_else(|| SECRETS.into());
@@ -527,24 +525,6 @@ fn task_accounts(entries: &[String], task_users: TaskUsers) -> Result<AccountNam
         return Err(invalid(problem.to_owned()));
     }
     AccountNames::read(entries).map_err(invalid)
-}
-
-/// Checks that programs can be started from the state directory, which holds the scripts, images and environments of tasks.
-fn check_executable(state_dir: &Path) -> Result<(), Problem> {
-    let is_noexec =
-        statvfs(state_dir).is_ok_and(|disk| disk.f_flag.contains(StatVfsMountFlags::NOEXEC));
-    if !is_noexec {
-        return Ok(());
-    }
-
-    let problem = format!(
-        "`{}` is mounted with `noexec`, so no script could run there; choose another directory, or remount it with `exec`",
-        state_dir.display()
-    );
-    Err(Problem::Value {
-        key: "state_dir",
-        problem,
-    })
 }
 
 /// Checks that tasks of other users can reach their directories.
