@@ -57,7 +57,7 @@ use crate::{
     container::OomKills,
     credentials::TaskCredentials,
     environment::Environments,
-    event::{Admission, Event},
+    event::Event,
     image::Images,
     isolation::users::Users,
     keeper::Keeper,

@@ -11,7 +11,6 @@ use crate::{
     event::Ready,
     failure::system,
     files,
-    isolation::task_user::TaskUser,
     launch::{GrantError, Plan, Values, paths::AttemptPaths},
     layout::{SCRIPT, WORK},
 };

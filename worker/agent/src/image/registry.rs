@@ -11,12 +11,7 @@ use millgrid_http::download::{self, Downloader, Options};
 use proto::image::Digest;
 use serde::Deserialize;
 
-use super::{
-    ImageError,
-    ecr::{self, Ecr},
-    lock, manifest,
-    source::Body,
-};
+use super::{ImageError, ecr::Ecr, lock, manifest, source::Body};
 use crate::config::images::{Settings, audience::Requester, ecr_rule::region_of, mirror::Mirror};
 
 const ACCEPT: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
