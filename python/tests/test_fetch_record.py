@@ -341,3 +341,32 @@ def test_warnings_have_the_kinds_of_the_command_line() -> None:
         _commands.parallel_string(jobs.JobSpec(command=["gzip", "{}"]), uses_values=False)
     )
     assert _commands.parallel_string(jobs.JobSpec(command=["sh", "-c", "echo ${#}"]), uses_values=False) is None
+
+
+@pytest.mark.parametrize("name", ["new", "base", "base/below"])
+def test_a_file_of_the_user_stays_the_users_although_a_result_equals_it(grid: Grid, tmp_path: Path, name: str) -> None:
+    (tmp_path / "base").write_text("mine")
+    inode = (tmp_path / "base").stat().st_ino
+    grid.objects = {"base": b"mine", "tuned": b"1"}
+    for job_id in (1, 1, 2):
+        grid.fetch(tmp_path, job_id)
+
+    grid.objects = {name: b"3"}
+    grid.fetch(tmp_path, 3, replace=True)
+
+    place = "base" if name == "new" else ".millgrid-kept/1/base"
+    assert tree(tmp_path) == {place: "mine", name: "3"}
+    assert (tmp_path / place).stat().st_ino == inode
+
+
+@pytest.mark.parametrize("was_fetched", [False, True])
+def test_an_unchanged_input_is_deleted_only_if_a_fetch_wrote_it(grid: Grid, tmp_path: Path, was_fetched: bool) -> None:
+    grid.objects = {"base": b"1"}
+    grid.fetch(tmp_path)
+    fields = '"unchanged_input": true, ' + ('"preexisting": false, ' if was_fetched else "")
+    path = tmp_path / paths.RECORD
+    path.write_text(path.read_text().replace('"size"', f'{fields}"size"'))
+
+    grid.objects = {"new": b"2"}
+    grid.fetch(tmp_path, 2, replace=True)
+    assert (tmp_path / "base").exists() != was_fetched

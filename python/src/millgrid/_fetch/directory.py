@@ -115,9 +115,10 @@ class Directory:
             self._update_earlier_attempts(current, fetched)
 
             current.suspend(Places(arrivals).conflict_with)
+            mover = Mover(self.path, current.pending, fetched.kept, replaces=self.replaces)
+            mover.mark_users_files(arrivals)
             self._write(Record(jobs=current.jobs, pending=[*current.pending, entry_of(self._job, arrivals)]))
 
-            mover = Mover(self.path, current.pending, fetched.kept, replaces=self.replaces)
             placed, errors = [], []
             for arrival in arrivals:
                 try:
@@ -215,7 +216,7 @@ class Directory:
         for job in suspended:
             is_same_job = job.is_same_job(self._job)
             foreign = strays.other_calls(job, self._selection) if is_same_job else job.tasks
-            count = sum(map(places.conflict_with, files_of(foreign)))
+            count = sum(places.conflict_with(file) for file in files_of(foreign) if not file.is_users())
             if count and not self.replaces:
                 fetched.overwritten[f"other calls of {job.title()}" if is_same_job else job.title()] += count
 
@@ -250,6 +251,10 @@ class Directory:
 
         for job in current.jobs:
             job.retain_files(lambda file: file.path not in own_paths and self._is_there(file))
+
+            # The user's files are neither deleted, nor named as those of another job.
+            if deletes or not job.is_same_job(self._job):
+                job.retain_files(lambda file: not file.is_users())
         if deletes:
             self._delete_earlier(current, own)
 

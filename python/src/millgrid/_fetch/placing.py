@@ -1,7 +1,7 @@
 """Moves files into a fetched directory, and deletes those of earlier fetches.
 
-*Invariant*: a file is deleted or overwritten only if a fetch wrote it or brings the same content, it is unchanged, and
-no link leads to it. Anything else in the way is kept.
+*Invariant*: a file is deleted or overwritten only if a fetch wrote it, it is unchanged, and no link leads to it.
+Anything else in the way is kept. A file of the user's stays the user's, even if a result equals it.
 """
 
 from __future__ import annotations
@@ -41,16 +41,29 @@ class Mover:
     def __init__(self, root: Path, suspended: list[FetchedJob], kept: Kept, *, replaces: bool) -> None:
         self._root = root
         self._kept = kept
-        self._recorded = {file.path: file for job in suspended for file in job.files()}
+        self._recorded = {file.path: file for job in suspended for file in job.files() if not file.is_users()}
 
         checkpoints = files_of(task for job in suspended for task in job.tasks if task.status == record.CHECKPOINT)
         #: The files that may be deleted although no file of their name arrives.
         self._dispensable = self._recorded if replaces else {file.path: file for file in checkpoints}
 
+    def mark_users_files(self, arrivals: Iterable[Arrival]) -> None:
+        """Marks the arrivals whose place has an equal file that no fetch wrote."""
+        single_files = (file for arrival in arrivals for file in arrival.files() if file.path == arrival.place)
+        for file in single_files:
+            recorded = self._recorded.get(file.path)
+            was_fetched = recorded is not None and recorded.blake3 == file.blake3
+            file.set_users(not was_fetched and file.is_unchanged_at(self._root / file.path))
+
     def put(self, arrival: Arrival) -> None:
         """Clears an arrival's place, and moves it there."""
         # A link may have appeared during the download.
         check_below(self._root, arrival.place)
+
+        # The user's file keeps its mode, its times and its hard links.
+        if any(file.is_users() for file in arrival.files()):
+            arrival.staged.unlink()
+            return
 
         self._clear_parents(arrival.place)
         self._clear_place(arrival)
@@ -74,8 +87,8 @@ class Mover:
             self._clear_directory(place)
             return
 
-        candidates = [self._recorded.get(place), *arrival.files()]
-        if not any(file and file.path == place and file.is_unchanged_at(path) for file in candidates):
+        recorded = self._recorded.get(place)
+        if recorded is None or not recorded.is_unchanged_at(path):
             self._kept.add(self._root, place)
         # A rename replaces a file only by another file.
         elif arrival.staged.is_dir():

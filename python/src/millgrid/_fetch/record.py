@@ -56,6 +56,8 @@ class FetchedFile:
     link: str | None = None
     #: Whether the file is an input that the task didn't change.
     unchanged_input: bool = False
+    #: Whether the user had an equal file in this place already. See `is_users` for its default.
+    preexisting: bool | None = None
 
     @classmethod
     def of_link(cls, path: str, target: str) -> FetchedFile:
@@ -73,7 +75,19 @@ class FetchedFile:
             etag=_optional(_text, found.get("etag")),
             link=_optional(_text, found.get("link")),
             unchanged_input=_flag(found.get("unchanged_input", False)),
+            preexisting=_optional(_flag, found.get("preexisting")),
         )
+
+    def is_users(self) -> bool:
+        """Whether the file is the user's own, which only equals a result.
+
+        Release 0.5.0 doesn't record that. An unchanged input in its records may be the very file that was submitted.
+        """
+        return self.unchanged_input if self.preexisting is None else self.preexisting
+
+    def set_users(self, is_users: bool) -> None:
+        """Records whose the file is."""
+        self.preexisting = is_users if is_users or self.unchanged_input else None
 
     def is_unchanged_at(self, path: Path) -> bool:
         """Whether the file or link at this path is as the fetch wrote it."""
@@ -414,6 +428,8 @@ def _pretty(value: Any, indent: str) -> str:
 def _is_written(entry: object, name: str, value: object) -> bool:
     if isinstance(entry, FetchedProvenance):
         return name != "input_list"
+    if name == "preexisting":
+        return value is not None
     return name not in _RARE_FIELDS or value not in (None, False)
 
 

@@ -1,7 +1,7 @@
 //! A directory that may hold the user's files and those of earlier fetches (`docs/design/fetching.md`).
 //!
-//! *Invariant*: a file is deleted or overwritten only if a fetch wrote it or brings the same content, it is unchanged,
-//! and no link leads to it. Anything else in the way is kept.
+//! *Invariant*: a file is deleted or overwritten only if a fetch wrote it, it is unchanged, and no link leads to it.
+//! Anything else in the way is kept. A file of the user's stays the user's, even if a result equals it.
 
 mod commit;
 mod strays;
@@ -212,6 +212,11 @@ impl<'a> Directory<'a> {
 
         for job in &mut record.jobs {
             job.retain_files(|file| !own_paths.contains(&file.path) && self.find(file).is_some());
+
+            // The user's files are neither deleted, nor named as those of another job.
+            if deletes || !job.is_same_job(&self.job) {
+                job.retain_files(|file| !file.is_users());
+            }
         }
         if deletes {
             remarks.extend(self.delete_earlier(&mut record, &own));

@@ -128,6 +128,15 @@ impl Arrival {
         }
     }
 
+    /// The one file that arrives; `None` for the directory of a checkpoint.
+    pub fn single_file_mut(&mut self) -> Option<&mut FetchedFile> {
+        let first = match &mut self.content {
+            Content::Attempt(attempt) => attempt.files.first_mut()?,
+            Content::Table(table) => table,
+        };
+        (first.path == self.place).then_some(first)
+    }
+
     /// An entry of `job`, which has no files yet, with those of some arrivals.
     pub fn entry(job: &FetchedJob, arrivals: &[Self]) -> FetchedJob {
         let mut attempts = Vec::new();

@@ -140,6 +140,9 @@ pub(super) struct FetchedFile {
     /// Whether the file is an input that the task didn't change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unchanged_input: bool,
+    /// Whether the user had an equal file in this place already. See [`Self::is_users`] for its default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preexisting: Option<bool>,
 }
 
 impl Record {
@@ -386,6 +389,7 @@ impl FetchedFile {
             etag: None,
             link: None,
             unchanged_input: false,
+            preexisting: None,
         }
     }
 
@@ -395,6 +399,18 @@ impl FetchedFile {
             link: Some(target.to_owned()),
             ..Self::new(path, blake3::Hasher::new().update(target.as_bytes()))
         }
+    }
+
+    /// Whether the file is the user's own, which only equals a result.
+    ///
+    /// Release 0.5.0 doesn't record that. An unchanged input in its records may be the very file that was submitted.
+    pub fn is_users(&self) -> bool {
+        self.preexisting.unwrap_or(self.unchanged_input)
+    }
+
+    /// Records whose the file is.
+    pub fn set_users(&mut self, is_users: bool) {
+        self.preexisting = (is_users || self.unchanged_input).then_some(is_users);
     }
 
     /// Whether the file or link at this path is as the fetch wrote it.

@@ -33,7 +33,7 @@ struct Places<'a> {
     parents: BTreeSet<&'a str>,
 }
 
-/// The recorded files in the way of some arrivals, by path.
+/// The files that fetches wrote in the way of some arrivals, by path.
 type Obstacles<'a> = BTreeMap<&'a str, Obstacle<'a>>;
 
 struct Obstacle<'a> {
@@ -58,7 +58,7 @@ impl Directory<'_> {
             return Ok(());
         }
         let start = Instant::now();
-        let arrivals = mem::take(&mut fetched.arrivals);
+        let mut arrivals = mem::take(&mut fetched.arrivals);
 
         let _lock = self.lock.take(self.path);
         let mut record = self.read_or_keep(&mut fetched.kept)?;
@@ -66,6 +66,7 @@ impl Directory<'_> {
 
         let places = Places::of(&arrivals);
         record.suspend(|file| places.conflict_with(file));
+        self.mark_users_files(&mut arrivals, &record.pending);
         record.pending.push(Arrival::entry(&self.job, &arrivals));
         self.write(&record)?;
         record.pending.pop();
@@ -116,6 +117,18 @@ impl Directory<'_> {
         }
     }
 
+    /// Marks the arrivals whose place has an equal file that no fetch wrote.
+    fn mark_users_files(&self, arrivals: &mut [Arrival], suspended: &[FetchedJob]) {
+        let obstacles = self.obstacles(suspended);
+
+        for file in arrivals.iter_mut().filter_map(Arrival::single_file_mut) {
+            let obstacle = obstacles.get(file.path.as_str());
+            let was_fetched = obstacle.is_some_and(|one| one.file.blake3 == file.blake3);
+            let is_users = !was_fetched && file.is_unchanged_at(&self.path.join(&file.path));
+            file.set_users(is_users);
+        }
+    }
+
     fn obstacles<'r>(&self, suspended: &'r [FetchedJob]) -> Obstacles<'r> {
         let mut obstacles = Obstacles::new();
         let mut add = |file: &'r FetchedFile, is_checkpoint: bool| {
@@ -137,6 +150,7 @@ impl Directory<'_> {
                 add(table, false);
             }
         }
+        obstacles.retain(|_, obstacle| !obstacle.file.is_users());
         obstacles
     }
 
@@ -148,6 +162,12 @@ impl Directory<'_> {
     ) -> Result<(), Failure> {
         // A link may have appeared during the download.
         let path = destination::below(self.path, &arrival.place)?;
+
+        // The user's file keeps its mode, its times and its hard links.
+        if arrival.files().iter().any(FetchedFile::is_users) {
+            let _ = fs::remove_file(&arrival.staged);
+            return Ok(());
+        }
 
         let moved = self
             .clear_parents(&arrival.place, obstacles, kept)
@@ -203,10 +223,8 @@ impl Directory<'_> {
             };
         }
 
-        let recorded = obstacles.get(place).map(|obstacle| obstacle.file);
-        let identical = arrival.files().iter().find(|file| file.path == place);
-        let mut harmless = recorded.into_iter().chain(identical);
-        if !harmless.any(|file| file.is_unchanged_at(&path)) {
+        let obstacle = obstacles.get(place);
+        if !obstacle.is_some_and(|one| one.file.is_unchanged_at(&path)) {
             return kept.add(self.path, place);
         }
 
@@ -228,7 +246,8 @@ impl Directory<'_> {
 
         for job in suspended {
             let results = job.tasks.iter().flat_map(|task| &task.files);
-            let count = results.filter(|file| places.conflict_with(file)).count() as u64;
+            let written = results.filter(|file| !file.is_users());
+            let count = written.filter(|file| places.conflict_with(file)).count() as u64;
             if count > 0 && !self.replaces && !job.is_same_job(&self.job) {
                 *fetched.overwritten.entry(job.title()).or_default() += count;
             }

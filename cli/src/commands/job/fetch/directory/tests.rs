@@ -341,3 +341,61 @@ fn the_files_of_a_fetch_that_was_killed_between_two_moves_are_recognized() {
     assert!(remarks.contains("overwrote 1 file of job 2"), "{remarks}");
     assert!(!to.path().join(FETCH_KEPT).exists());
 }
+
+#[test]
+fn a_file_of_the_user_stays_the_users_although_a_result_equals_it() {
+    let cases: [(&[&str], &str); 3] = [
+        (&["new"], "base new"),
+        (&["base"], ".millgrid-kept/1/base base"),
+        (&["base/below"], ".millgrid-kept/1/base base/below"),
+    ];
+
+    for (names, expected) in cases {
+        let to = tempfile::tempdir().unwrap();
+        let base = to.path().join("base");
+        fs::write(&base, "job 1").unwrap();
+        let inode = fs::metadata(&base).unwrap().ino();
+
+        let equal = Fetch {
+            names: &["base", "tuned"],
+            ..FIRST
+        };
+        for _ in 0..2 {
+            assert_eq!(equal.run(to.path()), "");
+            assert_eq!(fs::metadata(&base).unwrap().ino(), inode);
+        }
+
+        let replacing = Fetch {
+            names,
+            replaces: true,
+            ..SECOND
+        };
+        let remarks = replacing.run(to.path());
+        assert_eq!(files(to.path()), expected);
+        assert!(!remarks.contains("also holds"), "{remarks}");
+    }
+}
+
+#[test]
+fn an_unchanged_input_is_deleted_only_if_the_record_says_that_a_fetch_wrote_it() {
+    for (fields, expected) in [
+        (r#""unchanged_input": true"#, "0/a 1/a 2/deep/a"),
+        (r#""unchanged_input": true, "preexisting": false"#, "0/a"),
+    ] {
+        let to = tempfile::tempdir().unwrap();
+        FIRST.run(to.path());
+        let path = to.path().join(record::NAME);
+        let json = fs::read_to_string(&path).unwrap();
+        let json = json.replace(r#""size""#, &format!(r#"{fields}, "size""#));
+        fs::write(&path, json).unwrap();
+
+        let replacing = Fetch {
+            attempt: 2,
+            names: &["0/a"],
+            replaces: true,
+            ..FIRST
+        };
+        replacing.run(to.path());
+        assert_eq!(files(to.path()), expected);
+    }
+}
