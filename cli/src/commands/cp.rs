@@ -74,7 +74,7 @@ async fn upload(from: &Path, to: Location, args: &Args, context: &Context) -> Re
         );
     }
     let mut files = Vec::new();
-    list(from, &mut files)?;
+    list(from, &mut files, context)?;
     for file in &files {
         let below = file.strip_prefix(from).unwrap_or(file);
         let to = to.join(&below.to_string_lossy());
@@ -144,8 +144,8 @@ async fn download_prefix(
     Ok(())
 }
 
-/// All files below a folder, in order; links are followed as the system does.
-fn list(folder: &Path, files: &mut Vec<PathBuf>) -> Result<(), Failure> {
+/// All files below a folder, in order and without the bookkeeping of fetches; links are followed as the system does.
+fn list(folder: &Path, files: &mut Vec<PathBuf>, context: &Context) -> Result<(), Failure> {
     let paths: std::io::Result<Vec<PathBuf>> = std::fs::read_dir(folder).and_then(|entries| {
         entries
             .map(|entry| entry.map(|entry| entry.path()))
@@ -154,8 +154,16 @@ fn list(folder: &Path, files: &mut Vec<PathBuf>) -> Result<(), Failure> {
     let mut paths = paths.map_err(|error| Failure::file("read", folder, &error))?;
     paths.sort();
     for path in paths {
-        if path.is_dir() {
-            list(&path, files)?;
+        if path
+            .file_name()
+            .is_some_and(destination::is_fetch_bookkeeping)
+        {
+            context.note(&format!(
+                "left out `{}`, which a fetch keeps for itself; to copy it, name it",
+                path.display()
+            ));
+        } else if path.is_dir() {
+            list(&path, files, context)?;
         } else {
             files.push(path);
         }

@@ -26,7 +26,7 @@ use proto::{
     v1::{Archive, JobSpec},
 };
 
-pub use self::ignored::{FETCH_RECORD, is_fetched, line_to_leave_out, lines_to_ship};
+pub use self::ignored::{is_fetched, line_to_leave_out, lines_to_ship};
 use self::{commit::Commit, content::Content, listing::Listing};
 
 /// An archive of this size gets a note when it is uploaded.

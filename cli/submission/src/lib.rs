@@ -34,5 +34,3 @@ pub mod stdin;
 mod task_files;
 mod upload;
 pub mod workload;
-
-pub use self::archive::FETCH_RECORD;

@@ -1,6 +1,9 @@
 //! The local path of a download whose name is untrusted.
 
-use std::path::{Component, Path, PathBuf};
+use std::{
+    ffi::OsStr,
+    path::{Component, Path, PathBuf},
+};
 
 use crate::failure::Failure;
 
@@ -8,6 +11,15 @@ use crate::failure::Failure;
 pub const FETCH_PARTIAL: &str = ".millgrid-partial";
 /// The directory into which a fetch moves the user's files that are in its way.
 pub const FETCH_KEPT: &str = ".millgrid-kept";
+/// The record in a fetched directory of where its files came from.
+pub const FETCH_RECORD: &str = ".millgrid-fetch.json";
+/// The names that a fetch uses for itself.
+pub const FETCH_BOOKKEEPING: [&str; 3] = [FETCH_RECORD, FETCH_PARTIAL, FETCH_KEPT];
+
+/// Whether a fetch uses this name for itself. No upload of a directory includes such an entry.
+pub fn is_fetch_bookkeeping(name: &OsStr) -> bool {
+    FETCH_BOOKKEEPING.iter().any(|own| name == *own)
+}
 
 /// The file of this relative name below a folder.
 ///

@@ -1,6 +1,6 @@
 //! The rules for what is left out of a project. The first that applies decides:
 //!
-//! 1. `.git` is never shipped.
+//! 1. `.git` and the bookkeeping of fetches are never shipped.
 //! 2. `.millgridignore` files, of which `!` lines re-include what a later rule would leave out.
 //! 3. The project's lock files and `.python-version` are shipped.
 //! 4. `.gitignore` files, in the project and above it in its repository. They don't apply to tracked files.
@@ -8,6 +8,7 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
+    ffi::OsStr,
     fs::{File, FileType},
     io::Read,
     os::unix::ffi::OsStrExt,
@@ -17,7 +18,7 @@ use std::{
 use cli_base::{
     failure::Failure,
     local::{
-        destination::{FETCH_KEPT, FETCH_PARTIAL},
+        destination::{FETCH_RECORD, is_fetch_bookkeeping},
         files,
     },
 };
@@ -29,8 +30,6 @@ use super::{
 
 const OWN_FILE: &str = ".millgridignore";
 const GIT_FILE: &str = ".gitignore";
-/// The record in a fetched directory of where its files came from.
-pub const FETCH_RECORD: &str = ".millgrid-fetch.json";
 /// The start of the table of tasks in a fetched directory.
 const TABLE_HEADER: &[u8] = b"directory,state";
 /// Projects often keep these out of git, but their environment depends on them.
@@ -143,7 +142,7 @@ impl Rules {
     pub fn verdict(&self, path: &Path, kind: FileType) -> Verdict {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let is_directory = kind.is_dir();
-        if name == ".git" {
+        if path.file_name().is_some_and(is_never_shipped) {
             return Verdict::Ignored;
         }
         if let Some(is_ignored) = self.ignores(|level| &level.own, path, is_directory) {
@@ -162,8 +161,7 @@ impl Rules {
         if is_directory {
             let is_environment =
                 path.join("pyvenv.cfg").exists() || path.join("conda-meta").is_dir();
-            let is_scratch = ["__pycache__", FETCH_PARTIAL, FETCH_KEPT].contains(&&*name);
-            return if is_environment || is_scratch {
+            return if is_environment || name == "__pycache__" {
                 Verdict::Ignored
             } else if is_fetched(path) {
                 Verdict::Fetched
@@ -296,7 +294,7 @@ pub fn lines_to_ship(project: &Path, file: &Path) -> Option<Vec<(String, PathBuf
     let mut level = rules.levels.len();
     let mut directory = root.clone();
     for name in file.iter().filter(|name| *name != ".") {
-        if name == ".." || name == ".git" || path.is_symlink() {
+        if name == ".." || is_never_shipped(name) || path.is_symlink() {
             return None;
         }
         if path.join(OWN_FILE).is_file() {
@@ -355,6 +353,10 @@ pub fn line_to_leave_out(project: &Path, directory: &Path) -> Option<String> {
         escaped(below),
         file.display()
     ))
+}
+
+fn is_never_shipped(name: &OsStr) -> bool {
+    name == ".git" || is_fetch_bookkeeping(name)
 }
 
 /// A path as a pattern that matches only itself.

@@ -10,6 +10,7 @@ use std::{
 
 use cli_base::{
     failure::Failure,
+    local::destination::is_fetch_bookkeeping,
     view::{self, warning},
 };
 use indicatif::HumanBytes;
@@ -114,6 +115,7 @@ impl Listing {
         let mut paths: Vec<PathBuf> = found
             .map_err(unreadable(directory))?
             .iter()
+            .filter(|entry| !is_fetch_bookkeeping(&entry.file_name()))
             .map(fs::DirEntry::path)
             .collect();
         paths.sort_unstable();

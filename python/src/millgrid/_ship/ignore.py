@@ -83,7 +83,7 @@ class Rules:
             return False
         if is_directory:
             is_environment = os.path.lexists(path / "pyvenv.cfg") or os.path.isdir(path / "conda-meta")
-            if is_environment or path.name in ("__pycache__", fetch_paths.PARTIAL, fetch_paths.KEPT):
+            if is_environment or path.name == "__pycache__":
                 return False
             self._note_if_fetched(path)
             return True

@@ -48,6 +48,7 @@ mod launchers;
 mod leaders;
 mod limits;
 mod live_views;
+mod local_directories;
 mod locality;
 mod logs;
 mod machines;

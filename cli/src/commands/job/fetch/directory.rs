@@ -19,7 +19,7 @@ use std::{
 
 use cli_base::{
     failure::Failure,
-    local::destination::{self, FETCH_KEPT, FETCH_PARTIAL},
+    local::destination::{self, FETCH_BOOKKEEPING},
     view::{counted, warning},
 };
 
@@ -311,7 +311,7 @@ impl<'a> Directory<'a> {
 /// A path in which each name that a fetch uses for itself has the prefix `output`.
 pub(super) fn unreserved(path: &str) -> String {
     let parts = path.split('/').map(|part| {
-        let mut reserved = [record::NAME, FETCH_PARTIAL, FETCH_KEPT].into_iter();
+        let mut reserved = FETCH_BOOKKEEPING.into_iter();
         let is_reserved = reserved.any(|name| part.eq_ignore_ascii_case(name));
         format!("{}{part}", if is_reserved { "output" } else { "" })
     });

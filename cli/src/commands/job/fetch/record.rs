@@ -13,6 +13,7 @@ use std::{
 
 use cli_base::{
     failure::Failure,
+    local::destination::FETCH_RECORD,
     view::{
         some, text,
         times::{Moment, moment},
@@ -25,7 +26,7 @@ use serde_json::value::RawValue;
 use super::provenance::{self, FetchedProvenance, InputList, SharedInputs};
 
 /// The record's name in a fetched directory.
-pub(super) const NAME: &str = submission::FETCH_RECORD;
+pub(super) const NAME: &str = FETCH_RECORD;
 const SCHEMA: &str = "millgrid/fetch/v1";
 /// The largest record that is read: that of about three million files.
 const MAX_RECORD_BYTES: u64 = 1 << 30;

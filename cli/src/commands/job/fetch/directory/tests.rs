@@ -339,7 +339,7 @@ fn the_files_of_a_fetch_that_was_killed_between_two_moves_are_recognized() {
 
     assert!(remarks.contains("overwrote 2 files of job 1"), "{remarks}");
     assert!(remarks.contains("overwrote 1 file of job 2"), "{remarks}");
-    assert!(!to.path().join(FETCH_KEPT).exists());
+    assert!(!to.path().join(destination::FETCH_KEPT).exists());
 }
 
 #[test]
