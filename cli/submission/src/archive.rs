@@ -2,6 +2,7 @@
 
 mod commit;
 mod content;
+mod credentials;
 mod ignored;
 mod listing;
 mod packs;
@@ -21,7 +22,6 @@ use bytes::Bytes;
 use cli_base::{connection::context::Context, failure::Failure, terminal::progress, view};
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use proto::{
-    archives::PROJECT_PATH,
     limits::ARCHIVE_BYTES,
     v1::{Archive, JobSpec},
 };
@@ -43,12 +43,36 @@ pub struct Source {
     pub local: PathBuf,
     /// The destination in the task's directory; `.` for the project.
     pub path: String,
+    pub packing: Packing,
+}
+
+/// The rules by which a directory becomes an archive.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Packing {
+    /// Ignore rules apply, and links stay links.
+    Project,
+    /// Links that lead out of the directory are replaced by their targets.
+    #[default]
+    Input,
+    /// Links stay links.
+    InputWithLinks,
+}
+
+impl Packing {
+    /// The rules for the inputs of a job with or without `--keep-links`.
+    pub fn of_inputs(keeps_links: bool) -> Self {
+        if keeps_links {
+            Self::InputWithLinks
+        } else {
+            Self::Input
+        }
+    }
 }
 
 impl Source {
     /// Whether this is the directory of `--ship`.
     pub fn is_project(&self) -> bool {
-        self.path == PROJECT_PATH
+        self.packing == Packing::Project
     }
 
     fn option(&self) -> &'static str {
@@ -59,7 +83,7 @@ impl Source {
     pub fn files(&self) -> Vec<PathBuf> {
         let listing = fs::canonicalize(&self.local)
             .ok()
-            .and_then(|root| Listing::of(root, self.is_project()).ok());
+            .and_then(|root| Listing::of(root, self.packing).ok());
         listing.map(|listing| listing.paths()).unwrap_or_default()
     }
 
@@ -101,7 +125,7 @@ impl Archives {
             for source in sources {
                 let canonical =
                     fs::canonicalize(&source.local).map_err(|error| source.unreadable(&error))?;
-                let position = match positions.entry((canonical.clone(), source.is_project())) {
+                let position = match positions.entry((canonical.clone(), source.packing)) {
                     btree_map::Entry::Occupied(known) => *known.get(),
                     btree_map::Entry::Vacant(new) => {
                         listed.push((source.clone(), list(&source, canonical, context)?));
@@ -200,7 +224,7 @@ impl HashedArchive {
 }
 
 fn list(source: &Source, canonical: PathBuf, context: &Context) -> Result<Listing, Failure> {
-    let listing = Listing::of(canonical, source.is_project())
+    let listing = Listing::of(canonical, source.packing)
         .map_err(|failure| failure.of_option(source.option()))?;
     let name = source.local.display();
     if listing.size > ARCHIVE_BYTES {

@@ -48,6 +48,8 @@ pub struct PreparedJob {
     pub small_files: Vec<PathBuf>,
     /// The local files of single tasks, which are not read yet.
     pub task_files: Vec<TaskFile>,
+    /// The rules for the directories among the inputs, those of single tasks too.
+    pub input_packing: archive::Packing,
     /// The places on this machine from which the job's parts come.
     pub local_paths: LocalPaths,
     /// Dependencies on jobs whose numbers are not filled in yet.
@@ -213,6 +215,7 @@ pub fn assemble(
         sources: inputs.sources,
         small_files: inputs.small_files,
         task_files: Vec::new(),
+        input_packing: inputs.packing,
         local_paths,
         pending_after: dependencies.pending,
         row_options: RowOptions {

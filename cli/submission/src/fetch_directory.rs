@@ -63,6 +63,7 @@ mod tests {
         let project = archive::Source {
             local: root.clone(),
             path: ".".to_owned(),
+            packing: archive::Packing::Project,
         };
         let cure_of = |to: &str| cure(&project, &resolve(&root.join(to)).unwrap());
 

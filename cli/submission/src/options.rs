@@ -185,6 +185,9 @@ job_options! {
         #[serde(rename = "inputs", with = "Table::<FileSource>")]
         #[schemars(description = "Maps a path in the task's directory to its source: `s3://bucket/key`, `job:41/PATH`, `rows:41`, `https://HOST/PATH#sha256=HEX` or a local file or directory")]
         input: Vec<StagedInput>,
+        /// Send the symbolic links in local input directories as links, even if they lead out, e.g. to a shared file system
+        #[arg(long, env = "MILLGRID_SUBMIT_KEEP_LINKS", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Inputs and outputs")]
+        keep_links: bool,
         /// Keep the files that match this pattern when the task succeeds, for `millgrid fetch`; with =s3://bucket/prefix/, store them there; may be repeated
         #[arg(long, env = "MILLGRID_SUBMIT_OUT", hide_env = true, value_parser = staging::output, value_name = "GLOB[=PREFIX]", help_heading = "Inputs and outputs")]
         #[serde(rename = "outputs", with = "Table::<OneOrMore<Destination>>")]

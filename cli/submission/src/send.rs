@@ -261,7 +261,8 @@ async fn add_task_files(
 
     let sources = task_files::possible_inputs(&prepared.spec).map(|input| input.source.as_str());
     let label = Vec::from_iter(sources).join(", ");
-    let packed = archives.pack_task_files(files, &label, &mut prepared.chunks, context)?;
+    let packing = prepared.input_packing;
+    let packed = archives.pack_task_files(files, packing, &label, &mut prepared.chunks, context)?;
     prepared.spec.task_files = Some(packed);
     Ok(())
 }

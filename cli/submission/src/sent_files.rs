@@ -23,7 +23,11 @@ use proto::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{archive::Source, build::PreparedJob, task_files::TaskFile};
+use crate::{
+    archive::{Packing, Source},
+    build::PreparedJob,
+    task_files::TaskFile,
+};
 
 /// A file up to this size is compared by its content. Others, and directories, are compared by sizes and times.
 const MAX_HASHED_BYTES: u64 = 1 << 20;
@@ -48,6 +52,9 @@ pub struct LocalPaths {
 struct SentFile {
     path: PathBuf,
     signature: String,
+    /// Whether it is an input that was sent without the targets of its links.
+    #[serde(default)]
+    keeps_links: bool,
 }
 
 /// Finds the edited parts of jobs. A part that several jobs share is looked at once.
@@ -64,18 +71,29 @@ impl LocalPaths {
 /// Writes a note for each local part of these jobs, whose specs must be complete.
 pub(crate) fn remember(jobs: &[PreparedJob]) {
     let mut done = BTreeSet::new();
-    let mut note = |key: String, paths: &[PathBuf], is_project: bool| {
+    let mut note = |key: String, paths: &[PathBuf], packing: Packing| {
         if !paths.is_empty() && done.insert(key.clone()) {
-            let _ = write_note(&key, paths, is_project);
+            let _ = write_note(&key, paths, packing);
         }
     };
 
     for PreparedJob {
-        spec, local_paths, ..
+        spec,
+        local_paths,
+        input_packing,
+        ..
     } in jobs
     {
-        note(script_key(spec), local_paths.script.as_slice(), false);
-        note(task_files_key(spec), &local_paths.task_files, false);
+        note(
+            script_key(spec),
+            local_paths.script.as_slice(),
+            Packing::Input,
+        );
+        note(
+            task_files_key(spec),
+            &local_paths.task_files,
+            *input_packing,
+        );
 
         let files = spec.files.iter().map(|file| (&file.path, file_key(file)));
         let archives = spec
@@ -84,7 +102,12 @@ pub(crate) fn remember(jobs: &[PreparedJob]) {
             .map(|archive| (&archive.path, archive_key(archive)));
         for (destination, key) in files.chain(archives) {
             let local = local_paths.by_destination.get(destination).cloned();
-            note(key, local.as_slice(), destination == PROJECT_PATH);
+            let packing = if destination == PROJECT_PATH {
+                Packing::Project
+            } else {
+                *input_packing
+            };
+            note(key, local.as_slice(), packing);
         }
     }
 }
@@ -136,7 +159,12 @@ impl Edits {
         let find = |key: &String| {
             let mut files = read_note(key).unwrap_or_default();
             files.retain(|sent| {
-                signature(&sent.path, is_project).is_some_and(|now| now != sent.signature)
+                let packing = if is_project {
+                    Packing::Project
+                } else {
+                    Packing::of_inputs(sent.keeps_links)
+                };
+                signature(&sent.path, packing).is_some_and(|now| now != sent.signature)
             });
             files.iter().map(|sent| short_name(&sent.path)).collect()
         };
@@ -200,13 +228,17 @@ fn read_note(key: &str) -> Option<Vec<SentFile>> {
     serde_json::from_slice(&content).ok()
 }
 
-fn write_note(key: &str, paths: &[PathBuf], is_project: bool) -> Option<()> {
+fn write_note(key: &str, paths: &[PathBuf], packing: Packing) -> Option<()> {
     let folder = folder()?;
     let sent_file = |path: &PathBuf| {
         // Links are not resolved, so that pointing one elsewhere counts as an edit.
         let path = std::path::absolute(path).ok()?;
-        let signature = signature(&path, is_project)?;
-        Some(SentFile { path, signature })
+        let signature = signature(&path, packing)?;
+        Some(SentFile {
+            path,
+            signature,
+            keeps_links: packing == Packing::InputWithLinks,
+        })
     };
     let files: Vec<SentFile> = paths.iter().filter_map(sent_file).collect();
 
@@ -229,7 +261,7 @@ fn delete_old_notes(folder: &Path) {
 }
 
 /// A text that changes when a file or directory is edited; `None` for a pipe, a device or a missing file.
-fn signature(path: &Path, is_project: bool) -> Option<String> {
+fn signature(path: &Path, packing: Packing) -> Option<String> {
     // A name such as `/dev/stdin` means another file in each process.
     if path.starts_with("/dev") && !path.starts_with("/dev/shm") {
         return None;
@@ -243,10 +275,10 @@ fn signature(path: &Path, is_project: bool) -> Option<String> {
         return None;
     }
 
-    let destination = if is_project { PROJECT_PATH } else { "input" };
     let source = Source {
         local: path.to_owned(),
-        path: destination.to_owned(),
+        path: String::new(),
+        packing,
     };
     let mut hasher = blake3::Hasher::new();
     for file in source.files() {

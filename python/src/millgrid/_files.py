@@ -66,15 +66,20 @@ def check_inputs(inputs: Inputs) -> list[tuple[str, str]]:
     return list(found.items())
 
 
-def add_inputs(spec: jobs.JobSpec, inputs: Inputs, store: Store, archives: Archives) -> None:
+def add_inputs(
+    spec: jobs.JobSpec, inputs: Inputs, store: Store, archives: Archives, *, keep_links: bool = False
+) -> None:
     """Adds inputs, and uploads the local ones.
 
     Raises:
         InvalidArgument: An input isn't valid, or can't be read.
     """
+    if not isinstance(keep_links, bool):
+        raise refuse("keep_links", f"{keep_links!r} is not a bool", "write `keep_links=True`; it applies to all inputs")
+
     for path, source in check_inputs(inputs):
         if _is_local(source):
-            _add_local(spec, path, Path(source).expanduser(), store, archives)
+            _add_local(spec, path, Path(source).expanduser(), store, archives, keep_links)
         else:
             spec.inputs.add(source=source, path=path)
 
@@ -152,12 +157,12 @@ def _check_source(text: str) -> None:
         raise refuse("inputs", f"`{text}` can't be staged", hint)
 
 
-def _add_local(spec: jobs.JobSpec, path: str, source: Path, store: Store, archives: Archives) -> None:
+def _add_local(spec: jobs.JobSpec, path: str, source: Path, store: Store, archives: Archives, keep_links: bool) -> None:
     try:
         if source.is_dir() or source.stat().st_size > MAX_LOCAL_FILE_BYTES:
             if (target := os.path.normpath(path)) == ".":
                 raise refuse("inputs", f"`{source}` needs a name in the task's directory", "to start in it, use `ship`")
-            archives.add_input(spec, target, source)
+            archives.add_input(spec, target, source, keep_links=keep_links)
             return
         # The size of a pipe or a device is known only by reading it.
         with source.open("rb") as reader:

@@ -165,6 +165,8 @@ class ProjectOptions(TypedDict, total=False):
     #: job's table of parameters, `https://HOST/PATH#sha256=HEX`, or a local file or directory. With placeholders, as in
     #: `{file}`, each task gets only its own. In a list, each keeps its own name.
     inputs: Inputs
+    #: Send the symbolic links in local input directories as links, even if they lead out, e.g. to a shared file system.
+    keep_links: bool
 
 
 class Options(Needs, ImageOptions, ProjectOptions, NodeOptions, total=False):
@@ -229,7 +231,8 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     task_files = _tasks(spec, options, store, scheduled=scheduled)
     add_outputs(spec, options.get("outputs", {}))
     _resuming(spec, options)
-    add_inputs(spec, options.get("inputs", {}), store, archives)
+    keep_links = options.get("keep_links", False)
+    add_inputs(spec, options.get("inputs", {}), store, archives, keep_links=keep_links)
     used = _check_placeholders(spec, scheduled)
     _sweeps.warn_of_mistakes(spec, used)
     sources = [source for _, source in check_inputs(options.get("inputs", {}))]
@@ -238,7 +241,7 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     if spec.reuse_by_row:
         _sweeps.warn_of_index(spec)
     if task_files.found:
-        archives.add_task_files(spec, task_files.found, store)
+        archives.add_task_files(spec, task_files.found, store, keep_links=keep_links)
     project.add_to(spec, archives, store, same_python=same_python)
     launcher.wrap(spec, project, archives, store)
     # The command line lists the project first, and the order is part of the key for reuse.

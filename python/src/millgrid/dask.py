@@ -156,6 +156,7 @@ class MillgridCluster(SpecCluster):
         dashboard_address: Where the dashboard listens; the loopback alone with a loopback `host`.
         ship, uv, requirements, inputs: The workers' code, packages and data, as in `Client.submit`. Local files are
             read when the cluster is created.
+        keep_links: Send the links in `inputs` as links, as in `Client.submit`.
         extras, groups, package, conda, pixi, pixi_env: More choices of an environment, as in `Client.submit`.
         options: What jobs need besides: queue, labels, constraints, priority, gpus, scratch, ...; by `name` jobs
             and workers are called `NAME-0`, `NAME-1`, ...
@@ -195,6 +196,7 @@ class MillgridCluster(SpecCluster):
         pixi: bool = False,
         pixi_env: str = "",
         inputs: Inputs = (),
+        keep_links: bool = False,
         **options: Unpack[Needs],
     ) -> None:
         self._grid_client = client or _default.client()
@@ -202,7 +204,7 @@ class MillgridCluster(SpecCluster):
             raise refuse("cores", f"{cores!r} is not a positive whole number")
         memory_bytes = int(dask.utils.parse_bytes(memory)) if memory is not None else 0
         self._needs = cast(Options, {"cpus": cores, "grace": GRACE, **options})
-        self._needs.update({"env": env or {}, "ship": ship, "uv": uv, "inputs": inputs})
+        self._needs.update({"env": env or {}, "ship": ship, "uv": uv, "inputs": inputs, "keep_links": keep_links})
         self._needs.update({"extras": extras, "groups": groups, "package": package, "pixi": pixi, "pixi_env": pixi_env})
         if conda is not None:
             self._needs["conda"] = conda

@@ -113,6 +113,7 @@ mod tests {
     use test_needs::Need;
 
     use super::*;
+    use crate::archive::Packing;
 
     #[test]
     fn a_project_is_dirty_if_it_ships_anything_that_its_commit_lacks() {
@@ -125,7 +126,7 @@ mod tests {
             let mut shell = Command::new("sh");
             shell.args(["-ec", script]).current_dir(&root);
             assert!(run(&mut shell).is_some(), "{script}");
-            Commit::of(&Listing::of(root.clone(), true).unwrap())
+            Commit::of(&Listing::of(root.clone(), Packing::Project).unwrap())
         };
 
         let first = "echo a > code; echo out > .millgridignore; echo 'code filter=spy' > .gitattributes; git init -q";

@@ -148,6 +148,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::archive::Packing;
 
     #[test]
     fn a_directory_is_a_tar_that_does_not_depend_on_times() {
@@ -160,7 +161,7 @@ mod tests {
         fs::set_permissions(&file, fs::Permissions::from_mode(0o750)).unwrap();
         symlink(format!("{long}/run"), root.join("link")).unwrap();
         let bytes = || {
-            let listing = Listing::of(root.clone(), false).unwrap();
+            let listing = Listing::of(root.clone(), Packing::Input).unwrap();
             let mut bytes = Vec::new();
             assert_eq!(
                 Content::of(&listing).read_to_end(&mut bytes).unwrap() as u64,

@@ -9,8 +9,7 @@
 use std::{
     collections::{BTreeSet, HashSet},
     ffi::OsStr,
-    fs::{File, FileType},
-    io::Read,
+    fs::FileType,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
@@ -24,6 +23,7 @@ use cli_base::{
 };
 
 use super::{
+    credentials,
     pattern::{Pattern, expand_braces},
     tracked,
 };
@@ -34,27 +34,8 @@ const GIT_FILE: &str = ".gitignore";
 const TABLE_HEADER: &[u8] = b"directory,state";
 /// Projects often keep these out of git, but their environment depends on them.
 const ENVIRONMENT_FILES: [&str; 3] = ["uv.lock", "pixi.lock", ".python-version"];
-/// The suffixes of `.env.*` files that hold no secrets by convention.
-const EXAMPLES: [&str; 3] = ["example", "sample", "template"];
-/// The ends of paths that often hold credentials. A build may need them, so they are shipped.
-const CREDENTIALS: [&str; 12] = [
-    ".netrc",
-    "_netrc",
-    ".pypirc",
-    ".npmrc",
-    ".pgpass",
-    ".git-credentials",
-    ".s3cfg",
-    ".Renviron",
-    "kaggle.json",
-    ".aws/credentials",
-    ".docker/config.json",
-    ".kube/config",
-];
 /// Bytes that the braces of one `.millgridignore` expand to.
 const MAX_EXPANDED_BYTES: usize = 1 << 20;
-/// The start of a file that is searched for the header of a private key.
-const KEY_HEADER_BYTES: u64 = 100;
 
 /// The decision on one file or directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,13 +150,9 @@ impl Rules {
                 Verdict::Shipped
             };
         }
-        let is_dotenv = name == ".env"
-            || name
-                .strip_prefix(".env.")
-                .is_some_and(|suffix| !EXAMPLES.contains(&suffix));
         match kind.is_file() {
-            true if is_dotenv || is_private_key(path) => Verdict::Secret,
-            true if CREDENTIALS.iter().any(|end| path.ends_with(end)) => Verdict::Sensitive,
+            true if credentials::is_secret(path) => Verdict::Secret,
+            true if credentials::is_usual_place(path) => Verdict::Sensitive,
             _ => Verdict::Shipped,
         }
     }
@@ -377,14 +354,4 @@ pub fn is_fetched(directory: &Path) -> bool {
     table.is_file()
         && files::read_bounded(Some(&table), TABLE_HEADER.len())
             .is_ok_and(|start| start.starts_with(TABLE_HEADER))
-}
-
-fn is_private_key(path: &Path) -> bool {
-    let mut start = Vec::new();
-    // A file that can't be read is reported when its content is needed.
-    let _ = File::open(path).and_then(|file| file.take(KEY_HEADER_BYTES).read_to_end(&mut start));
-    let start = String::from_utf8_lossy(&start);
-    start
-        .lines()
-        .any(|line| line.starts_with("-----BEGIN ") && line.contains("PRIVATE KEY"))
 }

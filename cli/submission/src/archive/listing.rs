@@ -17,7 +17,7 @@ use indicatif::HumanBytes;
 use proto::{limits::ARCHIVE_ENTRIES, v1::ArchiveFormat};
 
 use super::{
-    content,
+    Packing, content, credentials,
     ignored::{Rules, Verdict, line_to_leave_out},
 };
 
@@ -30,6 +30,7 @@ pub(super) struct Listing {
     /// The directory, or the one file.
     pub root: PathBuf,
     pub format: ArchiveFormat,
+    packing: Packing,
     /// A directory's entries: depth first, and siblings by name.
     pub entries: Vec<Entry>,
     /// A pack's files and directories. A pack has no root and no entries.
@@ -38,7 +39,7 @@ pub(super) struct Listing {
     pub size: u64,
     /// The files that were left out because they look like secrets.
     secrets: Vec<PathBuf>,
-    /// The files that are sent although they may hold credentials.
+    /// The files of a project that are sent although they may hold credentials.
     sensitive: Vec<PathBuf>,
     /// The directories that are sent although a fetch has written them.
     fetched: Vec<PathBuf>,
@@ -66,9 +67,8 @@ pub(super) enum Kind {
 }
 
 impl Listing {
-    /// Lists a directory or a file, given by its canonical path. Only a project has ignore rules, and only an input
-    /// has its links replaced if they lead out of it.
-    pub fn of(root: PathBuf, is_project: bool) -> Result<Self, Failure> {
+    /// Lists a directory or a file, given by its canonical path.
+    pub fn of(root: PathBuf, packing: Packing) -> Result<Self, Failure> {
         let found = fs::metadata(&root).map_err(unreadable(&root))?;
         let format = match mode(&found) & 0o100 {
             _ if found.is_dir() => ArchiveFormat::Tar,
@@ -78,10 +78,12 @@ impl Listing {
         let mut listing = Self {
             root: root.clone(),
             format,
+            packing,
             size: found.len(),
             ..Self::default()
         };
         if found.is_dir() {
+            let is_project = packing == Packing::Project;
             let mut rules = is_project.then(|| Rules::above(&root)).transpose()?;
             listing.add_directory(&root, &mut rules)?;
             listing
@@ -136,7 +138,7 @@ impl Listing {
             }
 
             let depth = self.link_parents.len();
-            if rules.is_none()
+            if self.packing == Packing::Input
                 && found.is_symlink()
                 && let Some(target) = self.follow(&local, &path)
             {
@@ -248,20 +250,59 @@ impl Listing {
         });
         let followed = names(self.followed.iter()).map(|names| {
             warning::FOLLOWED_LINKS.tag(format!(
-                "links that lead out of it are replaced by their targets: {names}"
+                "links that lead out of it are replaced by copies of their targets, so what tasks write there never reaches the originals: {names}; if the workers share those paths, pass `--keep-links`"
             ))
         });
         let empty = (self.format == ArchiveFormat::Tar && self.entries.is_empty())
             .then(|| warning::EMPTY_DIRECTORY.tag("it has no files to send"));
-        let sensitive = names(self.sensitive.iter()).map(|names| {
-            warning::CREDENTIALS_SENT.tag(format!("files that may hold credentials are sent: {names}; list them in `.millgridignore`, with `!` if tasks need them"))
-});
-        [secrets, sensitive, links, followed, empty]
+        [secrets, self.credentials_note(), links, followed, empty]
             .into_iter()
             .flatten()
             .chain(self.fetched_note())
             .chain(self.rule_notes.iter().cloned())
             .collect()
+    }
+
+    /// The warning for files that are sent although they may hold credentials.
+    fn credentials_note(&self) -> Option<String> {
+        let names = if self.packing == Packing::Project {
+            names(self.sensitive.iter())?
+        } else {
+            let suspects = self
+                .entries
+                .iter()
+                .filter(|entry| self.may_hold_credentials(entry));
+            names(suspects.map(|entry| &entry.path))?
+        };
+
+        let advice = match self.packing {
+            Packing::Project => "list them in `.millgridignore`, with `!` if tasks need them",
+            Packing::Input if !self.followed.is_empty() => {
+                "send only what tasks need, or pass `--keep-links` to leave out the targets of links"
+            }
+            Packing::Input | Packing::InputWithLinks => {
+                "send only what tasks need, and pass credentials with `--secret`"
+            }
+        };
+        Some(warning::CREDENTIALS_SENT.tag(format!(
+            "files that may hold credentials are sent: {names}; {advice}"
+        )))
+    }
+
+    /// Judges an entry of an input by its own path and by its real one, since a link may have any name.
+    fn may_hold_credentials(&self, entry: &Entry) -> bool {
+        let is_small_file =
+            matches!(entry.kind, Kind::File { size } if size <= credentials::MAX_INPUT_BYTES);
+        if !is_small_file {
+            return false;
+        }
+
+        let is_suspect =
+            |path: &Path| credentials::is_usual_place(path) || credentials::is_secret(path);
+        let local = self.root.join(&entry.path);
+        let has_links = !self.followed.is_empty();
+        is_suspect(&local)
+            || (has_links && local.canonicalize().is_ok_and(|real| is_suspect(&real)))
     }
 
     /// The warning for fetched results, which change the project with every fetch.
@@ -370,7 +411,7 @@ mod tests {
         }
         symlink("../train.py", root.join("lib/inside")).unwrap();
         symlink("../../.git", root.join("lib/outside")).unwrap();
-        let project = Listing::of(root.clone(), true).unwrap();
+        let project = Listing::of(root.clone(), Packing::Project).unwrap();
         for (name, _, is_shipped) in files {
             assert_eq!(
                 project
@@ -385,7 +426,7 @@ mod tests {
         assert!(notes[0].contains("`.env`, `data/id_ed25519`;"), "{notes:?}");
         assert!(notes[1].contains(": `lib/outside`;"), "{notes:?}");
         assert_eq!(
-            Listing::of(root, false).unwrap().files(),
+            Listing::of(root, Packing::Input).unwrap().files(),
             files.len() as u64 - 1,
             "an input goes whole, with the file behind `lib/outside`"
         );
@@ -416,7 +457,7 @@ mod tests {
             Kind::File { size } => format!("{}:{size}", entry.path.display()),
             Kind::Link { .. } => format!("{}@", entry.path.display()),
         };
-        let listing = Listing::of(snapshot, false).unwrap();
+        let listing = Listing::of(snapshot, Packing::Input).unwrap();
         assert_eq!(
             Vec::from_iter(listing.entries.iter().map(words)).join(" "),
             "alias@ gone@ model:7 more/ more/back@ more/same:7 up@"

@@ -18,7 +18,9 @@ use proto::{
     v1::{self, Archive, Blob, TaskFileIndex, TaskFiles},
 };
 
-use super::{Archives, HashedArchive, Source, bar, content::Content, list, listing::Listing};
+use super::{
+    Archives, HashedArchive, Packing, Source, bar, content::Content, list, listing::Listing,
+};
 use crate::{
     chunks::{CHUNK_BYTES, Chunks},
     task_files::TaskFile,
@@ -43,6 +45,7 @@ impl Archives {
     pub fn pack_task_files(
         &mut self,
         files: Vec<TaskFile>,
+        packing: Packing,
         label: &str,
         chunks: &mut Chunks,
         context: &Context,
@@ -50,7 +53,7 @@ impl Archives {
         let mut index = BTreeMap::new();
         let mut listed = Vec::new();
         for TaskFile { name, local } in files {
-            let source = source_of(local);
+            let source = source_of(local, packing);
             let canonical =
                 fs::canonicalize(&source.local).map_err(|error| source.unreadable(&error))?;
             let listing = list(&source, canonical, context)?;
@@ -64,7 +67,12 @@ impl Archives {
 
         let mut packs = Vec::new();
         for (pack, number) in divide(listed)?.into_iter().zip(0..) {
-            let hashed = pack.hash(number, source_of(label.into()), &mut index, context)?;
+            let hashed = pack.hash(
+                number,
+                source_of(label.into(), packing),
+                &mut index,
+                context,
+            )?;
             packs.push(Archive {
                 hash: hashed.hash.clone(),
                 size: hashed.listing.size,
@@ -82,10 +90,11 @@ impl Archives {
 }
 
 /// An input that isn't the project. Its destination differs from task to task.
-fn source_of(local: PathBuf) -> Source {
+fn source_of(local: PathBuf, packing: Packing) -> Source {
     Source {
         local,
         path: String::new(),
+        packing,
     }
 }
 
@@ -140,7 +149,7 @@ impl Pack {
                 Failure::usage("in", error).hint("make the file readable, or leave its row out")
             })?;
             if size != part.size {
-                return Err(source_of(name.into()).changed());
+                return Err(source_of(name.into(), source.packing).changed());
             }
 
             let file = v1::TaskFile {

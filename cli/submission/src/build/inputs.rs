@@ -14,7 +14,12 @@ use proto::{
     v1::{Input, JobSpec, LocalFile},
 };
 
-use crate::{archive, chunks::Chunks, options::Options, project::Upload};
+use crate::{
+    archive::{self, Packing},
+    chunks::Chunks,
+    options::Options,
+    project::Upload,
+};
 
 /// Bytes of a local file, pipe or device that the coordinators keep with a job. A larger file goes to S3.
 const MAX_LOCAL_FILE_BYTES: usize = 1 << 20;
@@ -32,6 +37,8 @@ pub struct Inputs {
     pub small_files: Vec<PathBuf>,
     /// The project, directories and large files, which go to S3 as archives.
     pub sources: Vec<archive::Source>,
+    /// The rules for directories other than the project.
+    pub packing: Packing,
     /// Earlier jobs, and the paths of files and directories that were uploaded with them.
     pub former_files: Vec<(u64, String)>,
 }
@@ -39,12 +46,17 @@ pub struct Inputs {
 impl Inputs {
     /// Takes the inputs out of the options, and reads the small local files into `chunks`.
     pub fn take(options: &mut Options, chunks: &mut Chunks) -> Result<Self, Failure> {
-        let mut inputs = Self::default();
+        let packing = Packing::of_inputs(options.keep_links);
+        let mut inputs = Self {
+            packing,
+            ..Self::default()
+        };
 
         if let Some(project) = options.ship.as_ref().and_then(Upload::local) {
             inputs.sources.push(archive::Source {
                 local: project.into(),
                 path: PROJECT_PATH.to_owned(),
+                packing: Packing::Project,
             });
         }
 
@@ -52,7 +64,7 @@ impl Inputs {
             match staged.per_task_if_template(Path::new("")) {
                 StagedInput::Fetched(input) => inputs.fetched.push(input),
                 StagedInput::Local { file, path } if is_archive(&file) => {
-                    inputs.sources.push(archive_source(file, path)?);
+                    inputs.sources.push(archive_source(file, path, packing)?);
                 }
                 StagedInput::Local { file, path } => {
                     inputs.files.push(local_file(&file, path, chunks)?);
@@ -114,7 +126,11 @@ fn is_archive(file: &Path) -> bool {
 }
 
 /// A directory or a large file with the destination `path`, which must be below the task's directory.
-fn archive_source(local: PathBuf, path: String) -> Result<archive::Source, Failure> {
+fn archive_source(
+    local: PathBuf,
+    path: String,
+    packing: Packing,
+) -> Result<archive::Source, Failure> {
     let is_task_directory = path.split('/').all(|part| matches!(part, "" | "."));
     if is_task_directory {
         let message = format!("`{}` would be the task's whole directory", local.display());
@@ -122,7 +138,11 @@ fn archive_source(local: PathBuf, path: String) -> Result<archive::Source, Failu
             .hint("send it with `--ship`, or give it a destination with `SOURCE:PATH`"));
     }
 
-    Ok(archive::Source { local, path })
+    Ok(archive::Source {
+        local,
+        path,
+        packing,
+    })
 }
 
 /// Reads a small file, a pipe or a device into `chunks`. `path` is its destination.

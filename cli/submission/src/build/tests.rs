@@ -310,7 +310,8 @@ fn a_large_local_file_becomes_an_archive() {
             0,
             vec![archive::Source {
                 local: large,
-                path: "large".into()
+                path: "large".into(),
+                packing: archive::Packing::Input,
             }]
         )
     );

@@ -397,7 +397,7 @@ class GridExecutor(Executor):
         if self._keeps_files:
             # The parameters tell which directory of a fetch is which call.
             rows = ({**(call.parameters or {}), CALL: call.key or payload.row([call.arguments])} for (call,) in chunks)
-            payload.add_named_rows(client, spec, rows)
+            payload.add_named_rows(client, spec, rows, self._options)
         elif is_large:
             add_rows(spec, ({"key": chunk[0].key} for chunk in chunks), client._blobs.store)
         else:

@@ -190,7 +190,7 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
     code = code or pickled_function(function)
     # The runner lies in the attempt's directory, so that tasks start there and go elsewhere themselves.
     chdir, spec.chdir = spec.chdir, ""
-    add_inputs(spec, options.get("inputs", {}), store, client._archives)
+    add_inputs(spec, options.get("inputs", {}), store, client._archives, keep_links=options.get("keep_links", False))
     project.add_to(spec, client._archives, store, same_python=True)
     # Among the user's files, the runner's own must not be called `results` or `env`.
     own = "millgrid_" if project.directory or options.get("inputs") or spec.outputs else ""
@@ -288,12 +288,13 @@ def add_rows_of_calls(client: Client, spec: jobs.JobSpec, tasks: Sequence[Sequen
     add_rows(spec, rows, client._blobs.store)
 
 
-def add_named_rows(client: Client, spec: jobs.JobSpec, rows: Iterable[Mapping[str, object]]) -> None:
+def add_named_rows(client: Client, spec: jobs.JobSpec, rows: Iterable[Mapping[str, object]], options: CallOptions) -> None:
     """Gives each task a row with its call's parameters, and uploads the local files that its inputs name by them."""
     task_files = TaskFiles(one.source for one in spec.inputs)
     add_rows(spec, task_files.of_rows(rows), client._blobs.store)
     if task_files.found:
-        client._archives.add_task_files(spec, task_files.found, client._blobs.store)
+        keep_links = options.get("keep_links", False)
+        client._archives.add_task_files(spec, task_files.found, client._blobs.store, keep_links=keep_links)
 
 
 def add_large(client: Client, spec: jobs.JobSpec, column: str = "key") -> None:

@@ -224,7 +224,7 @@ class RemoteFunction(Generic[P, T]):
             with ThreadPoolExecutor(_UPLOADS, "millgrid-uploads") as uploads:
                 sent = list(uploads.map(lambda task: task[0].key or payload.upload(client, task[0]), tasks))
         spec.env[CALLS_VARIABLE] = sizes.encode(map(len, tasks))
-        payload.add_named_rows(client, spec, ({**row, CALL: call} for row, call in zip(rows, sent)))
+        payload.add_named_rows(client, spec, ({**row, CALL: call} for row, call in zip(rows, sent)), self.options)
 
     def _executor(self) -> GridExecutor:
         client = self._client or _default.client()

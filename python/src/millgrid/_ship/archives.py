@@ -18,7 +18,7 @@ from .._notice import logger
 from .._provenance import named_files
 from .._warnings import Kind
 from .._wire import TASK_INPUTS_RULES, UPLOAD_ARCHIVE, jobs
-from . import listing, packs, sent, tar, upload
+from . import credentials, listing, packs, sent, tar, upload
 from .commit import Commit
 from .listing import Entry
 
@@ -37,6 +37,7 @@ class Archives:
         self._grid = grid
         self._dry_run = dry_run
         self._known: dict[bytes, tuple[bytes, int]] = {}
+        self._searched: set[bytes] = set()
         self._noted: set[str] = set()
 
     def add_project(self, spec: jobs.JobSpec, directory: Path) -> None:
@@ -70,21 +71,19 @@ class Archives:
             spec.archives[-1].git_commit = commit.hash
             spec.archives[-1].git_dirty = commit.is_dirty
 
-    def add_input(self, spec: jobs.JobSpec, path: str, source: Path) -> None:
+    def add_input(self, spec: jobs.JobSpec, path: str, source: Path, *, keep_links: bool) -> None:
         """Puts a local directory, with everything in it, or a regular file at a path in the task's directory.
 
         Raises:
             InvalidArgument: It can't be read, or exceeds a limit.
         """
         with _reading("inputs", source):
-            entries = _entries_of_input(source)
-            if source.is_dir():
-                self._note_content(source, entries)
+            entries = self._list_input(source, keep_links=keep_links)
             content = _content(entries)
             self._add(spec, path, content.format, content.pieces, entries, f"`{source}`")
-        sent.remember(sent.archive_key(spec.archives[-1]), [source], entries)
+        sent.remember(sent.archive_key(spec.archives[-1]), [source], entries, keep_links=keep_links)
 
-    def add_task_files(self, spec: jobs.JobSpec, files: Mapping[str, Path], store: Store) -> None:
+    def add_task_files(self, spec: jobs.JobSpec, files: Mapping[str, Path], store: Store, *, keep_links: bool) -> None:
         """Uploads local files and directories, by the sources that name them, of which each task gets only its own.
 
         Raises:
@@ -94,7 +93,7 @@ class Archives:
         label = "the tasks' local files"
 
         with _reading("inputs", f"{next(iter(files))}, ..."):
-            contents = {name: _content(_entries_of_input(path)) for name, path in files.items()}
+            contents = {name: _content(self._list_input(path, keep_links=keep_links)) for name, path in files.items()}
             filled, places = packs.divide(contents, MAX_BYTES)
             if len(filled) > MAX_ARCHIVES:
                 raise refuse("inputs", f"{label} don't fit into {MAX_ARCHIVES} archives", "copy them to S3")
@@ -103,7 +102,7 @@ class Archives:
                 self._store(pack.pieces, pack.digest(), pack.size, label)
                 spec.task_files.packs.add(hash=pack.digest(), size=pack.size)
         spec.task_files.index.CopyFrom(packs.write_index(places, store))
-        sent.remember(sent.task_files_key(spec), files.values())
+        sent.remember(sent.task_files_key(spec), files.values(), keep_links=keep_links)
 
     def add_bytes(self, spec: jobs.JobSpec, path: str, content: bytes) -> None:
         """Puts a file with this content in the task's directory."""
@@ -143,13 +142,27 @@ class Archives:
             upload.store(self._grid, source, digest, size, label)
 
     def _measure(self, source: upload.Source, entries: list[Entry]) -> tuple[bytes, int]:
-        key = hashlib.sha256(ascii(entries).encode()).digest()
+        key = _key_of(entries)
         measured = self._known.get(key)
         if measured is None:
             if len(self._known) >= _KNOWN:
                 self._known.clear()
             measured = self._known[key] = upload.measure(source)
         return measured
+
+    def _list_input(self, source: Path, *, keep_links: bool) -> list[Entry]:
+        entries = _entries_of_input(source, keep_links=keep_links)
+        if not source.is_dir():
+            return entries
+
+        self._note_content(source, entries)
+        # An executor sends the same directory with many jobs, and its files are read only once.
+        if (key := _key_of(entries)) not in self._searched:
+            self._note_credentials(source, entries)
+            if len(self._searched) >= _KNOWN:
+                self._searched.clear()
+            self._searched.add(key)
+        return entries
 
     def _note_content(self, directory: Path, entries: list[Entry]) -> None:
         """Warns if tasks won't find in a directory what its owner sees there."""
@@ -160,8 +173,24 @@ class Archives:
         if outward := [one.name for one in entries if stat.S_ISLNK(one.mode) and listing.leads_outside(one)]:
             problem = f"{subject} are sent without their targets: {named_files(outward)}"
             self._note(Kind.OUTWARD_LINKS.tag(f"{problem}; if tasks need one, name its target in `inputs`"))
-        if followed := [one.name for one in entries if not stat.S_ISLNK(one.mode) and one.path.is_symlink()]:
-            self._note(Kind.FOLLOWED_LINKS.tag(f"{subject} are replaced by their targets: {named_files(followed)}"))
+        if followed := [one.name for one in entries if _is_followed_link(one)]:
+            effect = "what tasks write there never reaches the originals"
+            problem = f"{subject} are replaced by copies of their targets, so {effect}: {named_files(followed)}"
+            self._note(Kind.FOLLOWED_LINKS.tag(f"{problem}; if the workers share those paths, pass `keep_links=True`"))
+
+    def _note_credentials(self, directory: Path, entries: list[Entry]) -> None:
+        """Warns of the files of an input that may hold credentials."""
+        has_links = any(map(_is_followed_link, entries))
+        suspects = [one.name for one in entries if _may_hold_credentials(one, has_links=has_links)]
+        if not suspects:
+            return
+
+        problem = f"files in `{directory}` that may hold credentials are sent: {named_files(suspects)}"
+        if has_links:
+            advice = "or pass `keep_links=True` to leave out the targets of links"
+        else:
+            advice = "and pass credentials as `secrets`"
+        self._note(Kind.CREDENTIALS_SENT.tag(f"{problem}; send only what tasks need, {advice}"))
 
     def _note(self, text: str) -> None:
         if text not in self._noted:
@@ -169,10 +198,29 @@ class Archives:
             logger.warning("millgrid: %s", text)
 
 
-def _entries_of_input(source: Path) -> list[Entry]:
+def _key_of(entries: list[Entry]) -> bytes:
+    return hashlib.sha256(ascii(entries).encode()).digest()
+
+
+def _is_followed_link(entry: Entry) -> bool:
+    return not stat.S_ISLNK(entry.mode) and entry.path.is_symlink()
+
+
+def _may_hold_credentials(entry: Entry, *, has_links: bool) -> bool:
+    """Judges an entry of an input by its own path and by its real one, since a link may have any name."""
+    if not stat.S_ISREG(entry.mode) or entry.size > credentials.MAX_INPUT_BYTES:
+        return False
+    paths = {entry.path, entry.path.resolve()} if has_links else {entry.path}
+    return any(credentials.is_usual_place(path) or credentials.is_secret(path) for path in paths)
+
+
+def _entries_of_input(source: Path, *, keep_links: bool) -> list[Entry]:
     """All entries below a directory, or one without a name for a regular file."""
     resolved = source.resolve()
-    found = listing.everything(resolved) if source.is_dir() else [Entry.of(resolved, "", source.stat())]
+    if source.is_dir():
+        found: Iterable[Entry] = listing.everything(resolved, keep_links=keep_links)
+    else:
+        found = [Entry.of(resolved, "", source.stat())]
     return _within_limits(found, "inputs", source, "copy it to S3, and stage it from there")
 
 

@@ -11,17 +11,11 @@ from pathlib import Path
 from .._fetch import paths as fetch_paths
 from .._grammar import refuse
 from .._warnings import Kind
-from . import tracked
+from . import credentials, tracked
 from .pattern import Pattern, expand_braces
 
 #: Projects often keep these out of git, but their environment depends on them.
 _ENVIRONMENT_FILES = ("uv.lock", "pixi.lock", ".python-version")
-_ENV_TEMPLATES = (".env.example", ".env.sample", ".env.template")
-#: The ends of paths that often hold credentials. A build may need them, so they are shipped, with a warning.
-_CREDENTIALS = (
-    *("/.netrc", "/_netrc", "/.pypirc", "/.npmrc", "/.pgpass", "/.git-credentials", "/.s3cfg", "/.Renviron"),
-    *("/kaggle.json", "/.aws/credentials", "/.docker/config.json", "/.kube/config"),
-)
 _MAX_FILE_BYTES = 4 << 20
 
 
@@ -87,10 +81,10 @@ class Rules:
                 return False
             self._note_if_fetched(path)
             return True
-        if not is_link and (_is_dotenv(path.name) or _is_private_key(path)):
+        if not is_link and credentials.is_secret(path):
             secrets.append(path)
             return False
-        if not is_link and path.as_posix().endswith(_CREDENTIALS):
+        if not is_link and credentials.is_usual_place(path):
             hint = "list it in `.millgridignore`, with `!` if tasks need it"
             problem = f"`{path.relative_to(self.project)}` is sent, and may hold credentials"
             self.notes.append(Kind.CREDENTIALS_SENT.tag(f"{problem}; {hint}"))
@@ -140,14 +134,3 @@ def _read(directory: Path, name: str) -> Iterator[_Rule]:
             raise refuse("ship", f"{directory / name}:{number}: {problem}", hint) from None
         for pattern in filter(None, patterns):
             yield _Rule(len(bytes(directory).rstrip(b"/")) + 1, pattern)
-
-
-def _is_dotenv(name: str) -> bool:
-    return name == ".env" or (name.startswith(".env.") and name not in _ENV_TEMPLATES)
-
-
-def _is_private_key(path: Path) -> bool:
-    if not path.is_file():
-        return False
-    with path.open("rb") as file:
-        return re.search(rb"^-----BEGIN .*PRIVATE KEY", file.read(100), re.MULTILINE) is not None

@@ -32,18 +32,24 @@ class Entry:
         return cls(path, name, found.st_mode, size, version)
 
 
-def everything(directory: Path) -> Iterator[Entry]:
-    """All entries below a directory. A link that leads out of it is replaced by its target."""
-    return _walk(directory, "", None, [])
+def everything(directory: Path, *, keep_links: bool = False) -> Iterator[Entry]:
+    """All entries below a directory. Without `keep_links`, a link that leads out of it is replaced by its target."""
+    return _walk(directory, "", None, [], keep_links=keep_links)
 
 
 def project(directory: Path, secrets: list[Path], notes: list[str] | None = None) -> Iterator[Entry]:
     """The entries of a project that are shipped. Files that are left out as secrets are added to `secrets`."""
-    return _walk(directory, "", Rules.above(directory, [] if notes is None else notes), secrets)
+    return _walk(directory, "", Rules.above(directory, [] if notes is None else notes), secrets, keep_links=True)
 
 
 def _walk(
-    directory: Path, prefix: str, rules: Rules | None, secrets: list[Path], link_parents: tuple[Path, ...] = ()
+    directory: Path,
+    prefix: str,
+    rules: Rules | None,
+    secrets: list[Path],
+    link_parents: tuple[Path, ...] = (),
+    *,
+    keep_links: bool,
 ) -> Iterator[Entry]:
     """`link_parents` are the resolved directories that hold the followed links above this one."""
     rules = rules and rules.inside(directory)
@@ -54,14 +60,14 @@ def _walk(
         entry = Entry.of(path, prefix + name, path.lstat())
 
         parents = link_parents
-        if rules is None and stat.S_ISLNK(entry.mode) and _is_followed(entry, link_parents):
+        if not keep_links and stat.S_ISLNK(entry.mode) and _is_followed(entry, link_parents):
             entry = Entry.of(path, entry.name, path.stat())
             parents = (*link_parents, directory.resolve())
 
         if stat.S_IFMT(entry.mode) in (stat.S_IFDIR, stat.S_IFREG, stat.S_IFLNK):
             yield entry
         if stat.S_ISDIR(entry.mode):
-            yield from _walk(path, f"{entry.name}/", rules, secrets, parents)
+            yield from _walk(path, f"{entry.name}/", rules, secrets, parents, keep_links=keep_links)
 
 
 def leads_outside(link: Entry) -> bool:

@@ -48,15 +48,17 @@ def archive_key(archive: jobs.Archive) -> str:
     return _key(archive.path, [archive.hash])
 
 
-def remember(key: str, paths: Iterable[Path], entries: list[listing.Entry] | None = None) -> None:
+def remember(
+    key: str, paths: Iterable[Path], entries: list[listing.Entry] | None = None, *, keep_links: bool = False
+) -> None:
     """Writes a note for these files. A project comes with its `entries`, and any other directory may."""
     files = []
     for path in itertools.islice(paths, _MAX_FILES):
         is_listed = entries is not None and path.is_dir()
-        signature = _signature_of(entries or []) if is_listed else _signature(path, is_project=False)
+        signature = _signature_of(entries or []) if is_listed else _signature(path, keep_links=keep_links)
         if signature is not None:
             # Links are not resolved, so that pointing one elsewhere counts as an edit.
-            files.append({"path": str(path.absolute()), "signature": signature})
+            files.append({"path": str(path.absolute()), "signature": signature, "keeps_links": keep_links})
 
     if (folder := _folder()) is None:
         return
@@ -75,8 +77,11 @@ def paths(key: str) -> list[Path]:
 
 def edited(key: str, *, is_project: bool = False) -> list[Path]:
     """The paths in a note that still exist, and differ from what was sent."""
-    sent = _read(key).items()
-    return [path for path, before in sent if _signature(path, is_project=is_project) not in (None, before)]
+    return [
+        path
+        for path, (before, keep_links) in _read(key).items()
+        if _signature(path, is_project=is_project, keep_links=keep_links) not in (None, before)
+    ]
 
 
 def _key(destination: str, content: Iterable[bytes]) -> str:
@@ -94,11 +99,13 @@ def _folder() -> Path | None:
     return state / "sent" if state else None
 
 
-def _read(key: str) -> dict[Path, str]:
+def _read(key: str) -> dict[Path, tuple[str, bool]]:
+    """The signature of each path in a note, and whether it was sent without the targets of its links."""
     if (folder := _folder()) is None:
         return {}
     try:
-        return {Path(file["path"]): file["signature"] for file in json.loads((folder / key).read_bytes())}
+        files = json.loads((folder / key).read_bytes())
+        return {Path(file["path"]): (file["signature"], file.get("keeps_links", False)) for file in files}
     except (OSError, ValueError, TypeError, KeyError):
         return {}
 
@@ -109,7 +116,7 @@ def _delete_old_notes(folder: Path) -> None:
             note.unlink()
 
 
-def _signature(path: Path, *, is_project: bool) -> str | None:
+def _signature(path: Path, *, is_project: bool = False, keep_links: bool) -> str | None:
     """A text that changes when a file or directory is edited; `None` for a pipe, a device or a missing file."""
     # A name such as `/dev/stdin` means another file in each process.
     if path.is_relative_to("/dev") and not path.is_relative_to("/dev/shm"):
@@ -118,7 +125,8 @@ def _signature(path: Path, *, is_project: bool) -> str | None:
     try:
         found = path.stat()
         if stat.S_ISDIR(found.st_mode):
-            entries = listing.project(path.resolve(), []) if is_project else listing.everything(path.resolve())
+            root = path.resolve()
+            entries = listing.project(root, []) if is_project else listing.everything(root, keep_links=keep_links)
             return _signature_of(itertools.islice(entries, _MAX_ENTRIES))
         if not stat.S_ISREG(found.st_mode):
             return None

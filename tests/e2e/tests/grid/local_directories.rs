@@ -14,3 +14,40 @@ fn no_upload_has_the_bookkeeping_of_a_fetch() {
     );
     assert_eq!(listed.ok().stdout, "./a\n./copied/a\n./in/a\n");
 }
+
+#[test]
+fn outward_links_are_copied_with_warnings_unless_they_are_kept() {
+    let grid = Grid::shared();
+    grid.shell(
+        r#"mkdir -p exp0 shared ann/.ssh ann/.aws; touch ann/.ssh/id ann/.aws/credentials
+           ln -s "$PWD/shared" exp0/out; ln -s ../ann exp0/home; ln -s ../ann/.aws exp0/cloud"#,
+    )
+    .ok();
+
+    let copied = grid
+        .shell("millgrid run --in exp0 -- touch exp0/out/lost")
+        .ok()
+        .stderr;
+    for phrase in [
+        "never reaches the originals",
+        "`--keep-links`",
+        "`cloud/credentials`",
+        "`home/.ssh/id`",
+        "[credentials-sent]",
+    ] {
+        assert!(copied.contains(phrase), "{phrase}: {copied}");
+    }
+
+    let kept = grid
+        .shell(
+            r#"set -e; millgrid run --in exp0 --keep-links -- touch exp0/out/flag
+           printf '%s\n' '[[job]]' 'command = ["touch", "own/out/file"]' 'keep_links = true' \
+               'inputs = { own = "exp{index}" }' > job.toml
+           id=$(millgrid submit --wait -f job.toml); millgrid retry $id --wait >&2; ls shared"#,
+        )
+        .ok();
+    assert_eq!(kept.stdout, "file\nflag\n");
+    for kind in ["credentials-sent", "followed-links", "edited-files"] {
+        assert!(!kept.stderr.contains(kind), "{}", kept.stderr);
+    }
+}
