@@ -1,6 +1,7 @@
 //! `millgrid submit`
 
 mod flow;
+pub mod interrupt;
 mod plan;
 
 use std::{path::PathBuf, slice, time::Duration};
@@ -9,7 +10,7 @@ use clap::builder::FalseyValueParser;
 use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
-    terminal::{self, progress::Progress, tell},
+    terminal::{self, progress::Progress, signals::Signals, tell},
     tracking::{
         advice, blocked,
         follow::{self, Selection},
@@ -27,6 +28,7 @@ use submission::{
     fetch_directory, image, missing_file, missing_terminal, send, stdin, workload::Workload,
 };
 
+use self::interrupt::Answer;
 use super::{job::fetch, wait};
 
 /// A `--timeout` of this length, on a submit that doesn't wait, was probably meant for the tasks.
@@ -122,7 +124,14 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     // Without a job file, the flow has exactly one job.
     let prepared = flow.jobs.remove(0);
     let has_image = prepared.spec.image.is_some();
-    let job = send::send(prepared, args.request_id.clone(), &grid, context).await?;
+    let request = send::upload_job(prepared, args.request_id.clone(), &grid, context).await?;
+
+    let mut signals = Signals::new(&interrupt::SIGNALS)?;
+    let submit = send::submit(request, &grid, context);
+    let job = match interrupt::answer(submit, &mut signals, context).await? {
+        Answer::BeforeSignal(job) => job,
+        Answer::AfterSignal(job) => return Err(wait::interrupted(&[job.id])),
+    };
 
     if has_image {
         image::note_unable_workers(job.id, &grid, context).await;
@@ -133,7 +142,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         context.note(STDIN_WARNING);
     }
 
-    announce_and_wait(&job, &args, &grid, context).await
+    announce_and_wait(&job, &args, signals, &grid, context).await
 }
 
 /// Tells the user if the grid knew the request's ID, and has returned the jobs that it created the first time.
@@ -153,6 +162,7 @@ fn note_repeated_request(jobs: &[Job], context: &Context) {
 async fn announce_and_wait(
     job: &Job,
     args: &Args,
+    mut signals: Signals,
     grid: &client::Grid,
     context: &Context,
 ) -> Result<u8, Failure> {
@@ -170,10 +180,11 @@ async fn announce_and_wait(
         }
     }
 
+    let interrupt = async { _ = signals.any().await };
     let ended = if args.follow {
-        follow_to_end(job, grid, context).await?
+        follow_until(interrupt, job, grid, context).await?
     } else {
-        wait_to_end(job, grid, context).await?
+        wait_until(interrupt, job, grid, context).await?
     };
 
     let exit_code = report_end(&ended, grid, context).await?;
@@ -211,27 +222,23 @@ fn announce_on_terminal(job: &Job, context: &Context) -> Result<(), Failure> {
 }
 
 /// Shows a job's progress while it runs, and returns the ended job.
-async fn wait_to_end(job: &Job, grid: &client::Grid, context: &Context) -> Result<Job, Failure> {
+async fn wait_until(
+    interrupt: impl Future<Output = ()>,
+    job: &Job,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<Job, Failure> {
     let job_ids = [job.id];
     let mut progress = Progress::new(!context.globals.quiet);
     let waiting = wait::for_job(grid, job.id, |changed| progress.see(changed));
 
     tokio::select! {
-        ended = interruptible(wait::interrupt(), job, grid, context, waiting) => ended,
+        ended = interruptible(interrupt, job, grid, context, waiting) => ended,
         never = task_reports::tell(grid, &job_ids, context) => match never {},
     }
 }
 
 /// Prints a job's output while it runs, and returns the ended job.
-pub async fn follow_to_end(
-    job: &Job,
-    grid: &client::Grid,
-    context: &Context,
-) -> Result<Job, Failure> {
-    follow_until(wait::interrupt(), job, grid, context).await
-}
-
-/// Like [`follow_to_end`], with `interrupt` in place of Ctrl-C.
 pub async fn follow_until(
     interrupt: impl Future<Output = ()>,
     job: &Job,

@@ -84,24 +84,32 @@ pub async fn submit(
     Ok(job)
 }
 
-/// Submits several jobs, all or none. Returns them in the order in which they are given.
-pub async fn send_all(
+/// Like [`upload_job`], for [`submit_all`].
+pub async fn upload_jobs(
     jobs: Vec<PreparedJob>,
     edges: Vec<Edge>,
     request_id: Option<String>,
     grid: &client::Grid,
     context: &Context,
-) -> Result<Vec<Job>, Failure> {
+) -> Result<SubmitJobsRequest, Failure> {
     let request_id = given_or_random(request_id)?;
 
     let specs = store(jobs, grid, context).await?;
     note_lost_files(&specs, context);
 
-    let request = SubmitJobsRequest {
+    Ok(SubmitJobsRequest {
         request_id,
         specs,
         edges,
-    };
+    })
+}
+
+/// Submits several jobs whose files are uploaded, all or none. Returns them in the order in which they are given.
+pub async fn submit_all(
+    request: SubmitJobsRequest,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<Vec<Job>, Failure> {
     let submitted = grid.jobs().submit_all(request).await?.jobs;
 
     let budget_warnings = submitted.iter().flat_map(|job| &job.budget_warnings);
@@ -144,7 +152,7 @@ fn without_schedule_label(mut spec: JobSpec) -> JobSpec {
     spec
 }
 
-/// A dry run of [`send_all`], which uploads nothing. It fails where that would, but a job that fits no pool has a plan
+/// A dry run of [`submit_all`], which uploads nothing. It fails where that would, but a job that fits no pool has a plan
 /// that says so.
 pub async fn plan(
     jobs: &mut [PreparedJob],

@@ -6,11 +6,12 @@ import asyncio
 import os
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import Future
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from . import _watch
+from . import _interrupt, _watch
 from ._budgets import Budget
 from ._client import Client
 from ._errors import WaitTimeout
@@ -246,7 +247,8 @@ class AsyncFlow:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await asyncio.to_thread(self.sync.__exit__, kind, error, trace)
+        submitted = self.sync.jobs if kind is None else []
+        await _submit(lambda: self.sync.__exit__(kind, error, trace), lambda _: [job.id for job in submitted])
 
 
 class AsyncClient:
@@ -265,7 +267,7 @@ class AsyncClient:
 
     async def submit(self, command: Sequence[str] | str, **options: Unpack[Options]) -> AsyncJob:
         """Submits a job of programs; returns when it is on the disks of a majority of coordinators."""
-        return AsyncJob(await asyncio.to_thread(lambda: self.sync.submit(command, **options)))
+        return AsyncJob(await _submit(lambda: self.sync.submit(command, **options), lambda job: [job.id]))
 
     async def plan(self, command: Sequence[str] | str, **options: Unpack[Options]) -> Plan:
         """Validates a job and says what fits where; submits nothing."""
@@ -401,3 +403,14 @@ async def _iterate(make: Callable[[], Iterator[T]]) -> AsyncIterator[T]:
     finally:
         stopped.set()
         room.release()
+
+
+async def _submit(submit: Callable[[], T], job_ids: Callable[[T], list[int]]) -> T:
+    """Submits on a thread. That goes on if the caller is cancelled, so the jobs are named then."""
+    answer: Future[T] = Future()
+    try:
+        await asyncio.to_thread(lambda: answer.set_result(submit()))
+    except asyncio.CancelledError:
+        answer.add_done_callback(lambda done: _interrupt.name_jobs(job_ids(done.result())))
+        raise
+    return answer.result()

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from . import _config, _names, _worker_names
+from . import _config, _interrupt, _names, _worker_names
 from ._blobs import Blobs
 from ._budgets import Budget, BudgetWarnings
 from ._flow import Flow
@@ -166,7 +166,8 @@ class Client:
 
     def _submit(self, spec: jobs.JobSpec, given: str | None = None) -> Job:
         self._resolve_worker_names([spec])
-        job = self._grid.call(SUBMIT_JOB, jobs.SubmitJobRequest(request_id=given or request_id(), spec=spec))
+        request = jobs.SubmitJobRequest(request_id=given or request_id(), spec=spec)
+        job = _interrupt.submit(self._grid, SUBMIT_JOB, request)
         self._budget_warnings.log(job.budget_warnings)
         return Job(self, job.id, job)
 

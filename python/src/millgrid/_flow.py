@@ -7,6 +7,7 @@ from itertools import takewhile
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
+from . import _interrupt
 from ._errors import MillgridError
 from ._files import Inputs, StepOutput, check_inputs
 from ._grammar import refuse
@@ -204,7 +205,7 @@ class Flow:
             problem = f"the jobs of `{self.name}` take more than {MAX_SUBMIT_BYTES >> 20} MiB together"
             raise refuse("flow", problem, "split it into several flows, or pass a long script as an input")
         self._client._resolve_worker_names(self._request.specs)
-        answer = self._client._grid.call(SUBMIT_JOBS, self._request)
+        answer = _interrupt.submit(self._client._grid, SUBMIT_JOBS, self._request)
         self._submitted = True
         for job, known in zip(self.jobs, answer.jobs):
             job._id, job._known = known.id, known

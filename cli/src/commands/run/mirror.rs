@@ -1,6 +1,6 @@
 //! A submitted job that is connected to this process: its output, and its standard input, ports or terminal.
 
-use std::{future::pending, time::Duration};
+use std::{future::pending, io, time::Duration};
 
 use cli_base::{
     connection::context::Context,
@@ -11,10 +11,13 @@ use cli_base::{
 };
 use proto::v1::{CancelJobRequest, Job, JobSpec};
 use submission::{build::PreparedJob, image, send};
-use tokio::time::Instant;
+use tokio::{sync::Mutex, time::Instant};
 
 use crate::commands::{
-    submit,
+    submit::{
+        self,
+        interrupt::{self, Answer},
+    },
     task::{
         attach,
         forward::{self, Listener, Ports},
@@ -45,6 +48,16 @@ pub enum TaskInput {
     Terminal,
 }
 
+impl TaskInput {
+    /// Catches the signals that end the mirror of a task with this input.
+    fn catch_signals(self) -> io::Result<Signals> {
+        match self {
+            Self::Terminal => Signals::new(&[libc::SIGHUP, libc::SIGINT, libc::SIGTERM]),
+            Self::Empty | Self::Piped => Signals::new(&interrupt::SIGNALS),
+        }
+    }
+}
+
 /// A job that was submitted, and is yet to be followed.
 pub struct Mirror {
     pub job: Job,
@@ -52,7 +65,8 @@ pub struct Mirror {
     input: TaskInput,
     listeners: Vec<Listener>,
     has_image: bool,
-    handles_signals: bool,
+    /// The signals that end the mirror, caught since the submit; `None` if the caller handles them.
+    signals: Option<Mutex<Signals>>,
 }
 
 /// A job that was mirrored to its end.
@@ -85,15 +99,35 @@ impl Mirror {
         let request = send::upload_job(prepared, options.request_id, &grid, context).await?;
 
         Ok(async move {
-            Ok(Self {
-                job: send::submit(request, &grid, context).await?,
+            let mut signals = handles_signals.then(|| input.catch_signals()).transpose()?;
+            let submit = send::submit(request, &grid, context);
+            let answer = match &mut signals {
+                Some(signals) => interrupt::answer(submit, signals, context).await?,
+                None => Answer::BeforeSignal(submit.await?),
+            };
+
+            let mirror_of = |job| Self {
+                job,
                 grid,
                 input,
                 listeners,
                 has_image,
-                handles_signals,
-            })
+                signals: signals.map(Mutex::new),
+            };
+            match answer {
+                Answer::BeforeSignal(job) => Ok(mirror_of(job)),
+                Answer::AfterSignal(job) => Err(mirror_of(job).leave_unconnected().await),
+            }
         })
+    }
+
+    /// The failure after a signal during the submit. The job goes on, unless it needs input from this process.
+    async fn leave_unconnected(&self) -> Failure {
+        let failure = wait::interrupted(&[self.job.id]);
+        if self.input == TaskInput::Empty {
+            return failure;
+        }
+        self.abandon(failure, "its submit was interrupted").await
     }
 
     /// Until the job ends, prints its output and forwards its input and ports. Then tells the user if it has failed.
@@ -153,8 +187,7 @@ impl Mirror {
         }
 
         // A job with a terminal has a log only if its environment failed to build, but it may still have outputs to upload.
-        let interrupt = self.signal(&[libc::SIGINT, libc::SIGTERM]);
-        submit::follow_until(interrupt, &self.job, &self.grid, context).await
+        submit::follow_until(self.signal(), &self.job, &self.grid, context).await
     }
 
     /// Attaches to the job's terminal. If that ends early, the job is cancelled, because nobody is left to type.
@@ -162,31 +195,34 @@ impl Mirror {
         let id = self.job.id;
         let attached = tokio::select! {
             biased;
-            () = self.signal(&[libc::SIGHUP, libc::SIGINT, libc::SIGTERM]) => Err(wait::interrupted(&[id])),
+            () = self.signal() => Err(wait::interrupted(&[id])),
             attached = attach::run(id, &self.grid, context) => attached,
         };
         let Err(failure) = attached else {
             return Ok(());
         };
 
-        // The client of an earlier request with the same ID may be attached.
-        if self.job.duplicate {
-            return Err(failure);
-        }
-
-        let cancelled = self.cancel("its terminal was closed", None).await;
-        Err(match cancelled {
-            Ok(()) => failure.hint(format!("job {id} was cancelled")),
-            Err(_) => failure.hint(format!("cancel the job with `millgrid cancel {id}`")),
-        })
+        Err(self.abandon(failure, "its terminal was closed").await)
     }
 
-    /// Waits for one of these signals; for ever if the caller handles them.
-    async fn signal(&self, numbers: &[i32]) {
-        if self.handles_signals
-            && let Ok(mut signals) = Signals::new(numbers)
-        {
-            signals.any().await;
+    /// Cancels a job that can't go on without this process, and adds the outcome to `failure`.
+    async fn abandon(&self, failure: Failure, reason: &str) -> Failure {
+        // The client of an earlier request with the same ID may be attached.
+        if self.job.duplicate {
+            return failure;
+        }
+
+        let id = self.job.id;
+        match self.cancel(reason, None).await {
+            Ok(()) => failure.hint(format!("job {id} was cancelled")),
+            Err(_) => failure.hint(format!("cancel the job with `millgrid cancel {id}`")),
+        }
+    }
+
+    /// Waits for a signal that ends the mirror; for ever if the caller handles them.
+    async fn signal(&self) {
+        if let Some(signals) = &self.signals {
+            signals.lock().await.any().await;
         } else {
             pending::<()>().await;
         }

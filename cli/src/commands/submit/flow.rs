@@ -5,12 +5,17 @@ use std::path::Path;
 use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
+    terminal::signals::Signals,
     view::{self, output::Format},
 };
 use proto::v1::Job;
 use submission::{job_file::Flow, send};
 
-use super::{Args, announce, announce_and_wait, note_repeated_request, plan};
+use super::{
+    Args, announce, announce_and_wait,
+    interrupt::{self, Answer},
+    note_repeated_request, plan,
+};
 use crate::commands::{job::fetch, schedule, wait};
 
 /// Submits the jobs of a file or sets its schedule, and waits if asked to. Returns the exit code.
@@ -27,12 +32,19 @@ pub async fn run(file: &Path, flow: Flow, args: &Args, context: &Context) -> Res
     }
 
     let request_id = args.request_id.clone().or(flow.request_id);
-    let submitted = send::send_all(flow.jobs, flow.edges, request_id, &grid, context).await?;
+    let request = send::upload_jobs(flow.jobs, flow.edges, request_id, &grid, context).await?;
+
+    let mut signals = Signals::new(&interrupt::SIGNALS)?;
+    let submit = send::submit_all(request, &grid, context);
+    let submitted = match interrupt::answer(submit, &mut signals, context).await? {
+        Answer::BeforeSignal(jobs) => jobs,
+        Answer::AfterSignal(jobs) => return Err(interrupted(&jobs)),
+    };
     let jobs = in_file_order(&submitted, &flow.positions)?;
     note_repeated_request(&jobs, context);
 
     if let [job] = jobs.as_slice() {
-        return announce_and_wait(job, args, &grid, context).await;
+        return announce_and_wait(job, args, signals, &grid, context).await;
     }
 
     if !args.waits() {
@@ -45,12 +57,20 @@ pub async fn run(file: &Path, flow: Flow, args: &Args, context: &Context) -> Res
         announce_all(&jobs, context)?;
     }
     let wait_args = wait::Args::for_all(jobs.iter().map(|job| job.id));
-    let exit_code = wait::run(wait_args, context).await?;
+    let exit_code = tokio::select! {
+        biased;
+        exit_code = wait::run(wait_args, context) => exit_code?,
+        _ = signals.any() => return Err(interrupted(&submitted)),
+    };
 
     match &args.fetch {
         Some(directory) => fetch_all(directory, &jobs, exit_code, &grid, context).await,
         None => Ok(exit_code),
     }
+}
+
+fn interrupted(jobs: &[Job]) -> Failure {
+    wait::interrupted(&Vec::from_iter(jobs.iter().map(|job| job.id)))
 }
 
 /// Refuses the options that need a job now, which a schedule doesn't create.

@@ -43,6 +43,7 @@ mod identity;
 mod images;
 mod input;
 mod inside;
+mod interrupted_submits;
 mod json;
 mod launchers;
 mod leaders;

@@ -91,7 +91,7 @@ fn a_signal_before_the_answer_to_the_submit_cancels_the_job() {
 }
 
 /// The URL of a relay to a coordinator, and the pieces of its answers, which the caller must write to their clients.
-fn relay_without_answers(grid: &Grid) -> (String, mpsc::Receiver<(TcpStream, Vec<u8>)>) {
+pub fn relay_without_answers(grid: &Grid) -> (String, mpsc::Receiver<(TcpStream, Vec<u8>)>) {
     let endpoints = grid.variable("MILLGRID_ENDPOINT");
     let coordinator = endpoints.rsplit('/').next().unwrap().to_owned();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
