@@ -9,14 +9,12 @@ use cli_base::{
 };
 use tokio::time::{Instant, timeout};
 
-use crate::commands::{run::mirror::Mirror, wait};
+use crate::commands::{run::mirror::Mirror, submit::interrupt::late_answer, wait};
 
 /// A second Ctrl-C within this time ends a running job.
 const SECOND_INTERRUPT: Duration = Duration::from_secs(1);
 /// The timeout of the question whether the job has started.
 const STATE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest wait for a submit's answer after a signal. It allows for a change of leader.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait for a cancelled job's end.
 const END_TIMEOUT: Duration = Duration::from_secs(32);
 
@@ -54,10 +52,7 @@ async fn withdraw(
     mut signals: Signals,
 ) -> Result<u8, Failure> {
     tell!("srun: waiting for the grid's answer, to cancel the job");
-    let answer = tokio::select! {
-        answer = timeout(ANSWER_TIMEOUT, submit) => answer.ok(),
-        () = next_interrupt(&mut signals) => None,
-    };
+    let answer = late_answer(submit, &mut signals).await;
 
     match answer {
         Some(mirror) => revoke(&mirror?).await,
@@ -66,11 +61,6 @@ async fn withdraw(
                 .hint("look for it with `squeue --me`, and cancel it with `scancel`"),
         ),
     }
-}
-
-/// Waits for Ctrl-C. Other signals often come twice, from a closing terminal and its shell, for example.
-async fn next_interrupt(signals: &mut Signals) {
-    while signals.any().await != libc::SIGINT {}
 }
 
 /// Cancels a job that isn't known to have started.
