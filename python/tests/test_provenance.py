@@ -139,6 +139,15 @@ def test_outputs_of_a_task_that_starts_elsewhere_get_a_warning() -> None:
         add_outputs(jobs.JobSpec(chdir="/data"), ["f"])
 
 
+def test_a_missing_output_is_explained_by_chdir(client: millgrid.Client, tmp_path: Path) -> None:
+    with pytest.warns(UserWarning, match="not from `chdir`") as caught:
+        job = client.submit(["touch", "f"], chdir=str(tmp_path), outputs=["f"], checkpoint="c")
+
+    with pytest.raises(millgrid.JobFailed, match="not from `chdir`"):
+        job.wait(90).raise_for_status()
+    assert any("$MILLGRID_CHECKPOINT" in str(one.message) for one in caught)
+
+
 def test_a_sweep_takes_numpys_numbers_as_they_are_printed() -> None:
     sweep = {
         "seed": numpy.arange(2),

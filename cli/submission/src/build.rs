@@ -408,7 +408,7 @@ fn check_script_fits(spec: &JobSpec, script_name: Option<&str>) -> Result<(), Fa
 /// Adds the notes on settings that are allowed, but probably not meant.
 fn add_notes_on_spec(notes: &mut Vec<String>, options: &Options, spec: &JobSpec) {
     notes.extend(past_start_note(options));
-    notes.extend(mistakes::outputs_with_chdir(spec));
+    notes.extend(mistakes::files_with_chdir(spec));
     notes.extend(Overwrites::of_array(spec));
     notes.extend(spec.outputs.iter().filter_map(overwrites::doubled_name));
 }

@@ -79,24 +79,33 @@ pub fn job_file_without_flag(script: Option<&Script>, command: &[String]) -> Opt
     })
 }
 
-/// The warning for outputs of a task that starts elsewhere, unless it knows the way to its own directory.
-pub fn outputs_with_chdir(spec: &JobSpec) -> Option<String> {
-    if spec.chdir.is_empty() || spec.outputs.is_empty() {
-        return None;
-    }
-
+/// The warnings for the outputs and the checkpoint of a task that starts elsewhere, unless it knows the way to them.
+pub fn files_with_chdir(spec: &JobSpec) -> Vec<String> {
     let script = String::from_utf8_lossy(&spec.script);
-    let words = spec.command.iter().chain(spec.env.values());
-    let mut texts = words.map(String::as_str).chain([&*script]);
-    if texts.any(|text| text.contains("MILLGRID_WORK")) {
-        return None;
+    let mentions = |variable: &str| {
+        let mut words = spec.command.iter().chain(spec.env.values());
+        script.contains(variable) || words.any(|word| word.contains(variable))
+    };
+    if spec.chdir.is_empty() || mentions("MILLGRID_WORK") {
+        return Vec::new();
     }
 
-    Some(
-        "warning: `--out` collects files from the task's own directory, not from that of `--chdir`; have the task write or \
-         copy them to `$MILLGRID_WORK`"
-            .to_owned(),
-    )
+    let mut warnings = Vec::new();
+    if !spec.outputs.is_empty() {
+        warnings.push(
+            "warning: `--out` collects files from the task's own directory, not from that of `--chdir`; have the task write or \
+             copy them to `$MILLGRID_WORK`"
+                .to_owned(),
+        );
+    }
+    if spec.checkpoint.is_some() && !mentions("MILLGRID_CHECKPOINT") {
+        warnings.push(
+            "warning: `--checkpoint` is saved from the task's own directory, not from that of `--chdir`; have the task write \
+             it to `$MILLGRID_CHECKPOINT`"
+                .to_owned(),
+        );
+    }
+    warnings
 }
 
 fn has_job_table(text: &[u8]) -> bool {

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
+from . import _chdir
 from . import _grammar as grammar
 from . import _change, _logs, _out_of_date, _provenance, _watch
 from ._errors import JobFailed, MillgridError, WaitTimeout
@@ -252,7 +253,8 @@ class Job:
             count = "" if info.failed_node is None else f" on node {info.failed_node}"
         message = f"job {self.id} ({info.name}) {info.state}: {why}{count}" + (f": {detail}" if detail else "")
         log_tail = self._tail(info)
-        notes = written_files(self._client, job), output_directory.advice(job.spec, log_tail), self._note(info)
+        advice = _chdir.advice(job) or output_directory.advice(job.spec, log_tail)
+        notes = written_files(self._client, job), advice, self._note(info)
         for note in filter(None, notes):
             message += f"\n{one_line(note)}"
         error = JobFailed(message, hint="" if info.state == "skipped" else f"see `millgrid explain {self.id}`",

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Union
 
-from . import _commands
+from . import _chdir, _commands
 from . import _grammar as grammar
 from . import _rows, _sweeps, _unused_names
 from ._env import Env
@@ -399,10 +399,8 @@ def add_outputs(spec: jobs.JobSpec, outputs: Sequence[str] | Mapping[str, str | 
             message = f"`{to.prefix}` is a prefix, to which `{name}` is appended; write `{to.prefix.removesuffix(name)}`"
             warnings.warn(Kind.DOUBLED_NAME.tag(message), stacklevel=4)
         spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional, stream=to.stream, to_grid=to.prefix is None)
-    texts = [*spec.command, *spec.env.values(), spec.script.decode(errors="replace")]
-    if outputs and spec.chdir and not any("MILLGRID_WORK" in text for text in texts):
-        message = "`outputs` are collected from the task's own directory, not from `chdir`"
-        warnings.warn(f"{message}; have the task write or copy them to `$MILLGRID_WORK`", stacklevel=4)
+    if warning := _chdir.outputs_warning(spec):
+        warnings.warn(warning, stacklevel=4)
 
 
 def _resuming(spec: jobs.JobSpec, options: Options) -> None:
@@ -420,6 +418,8 @@ def _resuming(spec: jobs.JobSpec, options: Options) -> None:
         spec.checkpoint.path = path
         if interval:
             spec.checkpoint.interval.CopyFrom(grammar.duration("checkpoint", interval))
+        if warning := _chdir.checkpoint_warning(spec):
+            warnings.warn(warning, stacklevel=4)
 
 
 def _after(spec: jobs.JobSpec, options: Needs) -> None:

@@ -28,6 +28,7 @@ pub async fn tell(job: &Job, grid: &client::Grid, context: &Context) {
 pub async fn gather(job: &Job, grid: &client::Grid) -> Vec<Advice> {
     let mut all = Vec::new();
     for group in &job.failures {
+        all.extend(Advice::outputs_with_chdir(job, group));
         if let Ok(Some(advice)) = timeout(TIMEOUT, of_group(job, group, grid)).await {
             all.push(advice);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::v1::{FailureGroup, Job, Revision, Task};
+use proto::v1::{Cause, FailureGroup, Job, Revision, Task};
 
 use super::{times, usage::span, worker::memory};
 use crate::{grammar::duration, terminal};
@@ -10,6 +10,8 @@ use crate::{grammar::duration, terminal};
 /// The files that are named, and the characters of each name.
 const SHOWN_FILES: usize = 10;
 const NAME_WIDTH: usize = 80;
+/// The words by which a worker tells a missing output from a failed upload, which has the same cause.
+const NO_MATCH: &str = "no file matches";
 
 /// The next step after a failure.
 #[derive(Debug)]
@@ -89,6 +91,17 @@ impl Advice {
             &format!("{ran} with a limit of {}", exact(limit?)),
             &format!("--time {more}"),
         ))
+    }
+
+    /// The place for the outputs of tasks that started elsewhere, and wrote none there.
+    pub fn outputs_with_chdir(job: &Job, group: &FailureGroup) -> Option<Self> {
+        let starts_elsewhere = !job.spec.as_ref()?.chdir.is_empty();
+        let lacks_output = group.cause() == Cause::StageOut && group.detail.contains(NO_MATCH);
+
+        (starts_elsewhere && lacks_output).then(|| Self {
+            finding: "`--out` collects files from the task's own directory, not from that of `--chdir`; have the task end with:".to_owned(),
+            command: r#"cp -r FILE... "$MILLGRID_WORK""#.to_owned(),
+        })
     }
 
     /// The files that a task left when its outputs could not be published.

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import tblib
 
-from .. import _logs, _out_of_date, _views
+from .. import _chdir, _logs, _out_of_date, _views
 from .._errors import (
     CallFailed,
     EnvMismatch,
@@ -183,6 +183,8 @@ def _unpublished(task: jobs.Task, name: str) -> CallFailed:
     cause = _views.word(jobs.Cause, task.cause) or ""
     message = f"`{name}` returned, but its outputs were not published (task {task.job_id}.{task.index})"
     hint = "`fetch(to, failed=True)` gets its files; for an output that may be absent, use `Output(optional=True)`"
+    if advice := _chdir.advice_for_call(task):
+        hint += f"; {advice}"
     return CallFailed(f"{message}: {task.detail or cause}", hint=hint, reason=cause.upper())
 
 

@@ -132,6 +132,15 @@ fn outputs_that_miss_their_directory_get_a_way_out() {
 
     shell("millgrid run --chdir / --out f -- sh -c 'touch $MILLGRID_WORK/f'").ok();
 
+    let submitted = shell("millgrid submit --chdir $PWD --out f --checkpoint c -- touch f").ok();
+    for warning in ["warning: `--out`", "warning: `--checkpoint`"] {
+        assert!(submitted.stderr.contains(warning), "{}", submitted.stderr);
+    }
+    for verb in ["wait", "show", "explain"] {
+        let said = shell(&format!("millgrid {verb} last 2>&1")).stdout;
+        assert!(said.contains("`--chdir`"), "{verb}: {said}");
+    }
+
     shell(
         "mkdir -p code/results; echo results/ > code/.gitignore
          millgrid run --ship code --out results/ -- touch results/a",
