@@ -4,8 +4,19 @@ use crate::v1::Constraint;
 
 /// The label that stands for a worker's name, from rules 8 on. A worker's own label of this name is ignored.
 pub const WORKER_LABEL: &str = "millgrid/worker";
+/// The label that stands for the room of evicted tasks. No worker has it, and a job that excludes it evicts nobody.
+pub const PREEMPT_LABEL: &str = "millgrid/preempt";
 
 impl Constraint {
+    /// The constraint of a job that waits for room, whatever its queue may evict. Releases up to 0.5.0 ignore it.
+    pub fn never_preempt() -> Self {
+        Self {
+            label: PREEMPT_LABEL.to_owned(),
+            negated: true,
+            ..Self::default()
+        }
+    }
+
     /// The constraint in the syntax of the command line: `zone=a,b`, `zone!=a`, `gpu`, `!gpu` or `avx2|avx512`.
     pub fn text(&self) -> String {
         let labels: Vec<&str> = self.labels().collect();

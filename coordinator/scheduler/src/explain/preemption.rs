@@ -161,6 +161,7 @@ impl State {
     /// The victims that a job which isn't submitted yet could evict for `count` of its tasks, and why it would wait.
     pub(super) fn plan_evictions(&self, claimant: &Claimant, count: u64) -> (u64, Option<Reason>) {
         if count == 0
+            || !claimant.requirements.may_preempt()
             || !self
                 .queues
                 .get(claimant.queue)

@@ -176,6 +176,9 @@ impl<'s> Planner<'s> {
         let Some(search_from_ms) = self.preempting.search_from_ms else {
             return false;
         };
+        if !head.requirements().may_preempt() {
+            return false;
+        }
         // Released capacity may suffice. The next plan sees it, and follows at once.
         if !self.preempting.command.releases.is_empty() {
             return false;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::{
-    constraint::WORKER_LABEL,
+    constraint::{PREEMPT_LABEL, WORKER_LABEL},
     legacy::{FIRST_BUILD_LABEL, WorkerRelease},
     v1,
 };
@@ -108,6 +108,13 @@ impl Requirements {
             .iter()
             .find(|shape| shape.fits(&descriptor.capacity))
             .filter(|_| self.unmet(descriptor).is_none())
+    }
+
+    /// Whether these tasks may use their queue's right to evict. Only the planner obeys this, since older members don't know it.
+    pub fn may_preempt(&self) -> bool {
+        let waives =
+            |one: &Constraint| one.negated && !one.preferred && *one.label == *PREEMPT_LABEL;
+        !self.constraints.iter().any(waives)
     }
 
     /// The number of preferred constraints that a worker meets.

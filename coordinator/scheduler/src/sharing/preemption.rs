@@ -232,6 +232,10 @@ impl State {
 
     /// Whether a job's next task may evict tasks of some queue that has any running.
     pub(crate) fn has_eviction_right(&self, job: &Job) -> bool {
+        if !job.settings.requirements.may_preempt() {
+            return false;
+        }
+
         let name = &*job.settings.queue;
         let may_start = |queue: &&Queue| {
             queue.may_evict && self.capacity_for_nodes(job) >= job.settings.nodes().max(1).into()
