@@ -8,8 +8,8 @@ use cli_base::{
     view::outcome::job_ended,
 };
 use proto::v1::{
-    CancelJobRequest, ExplainJobRequest, GetJobRequest, Job, JobSpec, JobState, ListPoolsRequest,
-    Pool, PoolDecision, SubmitJobRequest,
+    CancelJobRequest, Constraint, ExplainJobRequest, GetJobRequest, Job, JobSpec, JobState,
+    ListPoolsRequest, Pool, PoolDecision, SubmitJobRequest,
 };
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -65,6 +65,7 @@ impl TestJob {
         let spec = JobSpec {
             name: "aws-up-test".to_owned(),
             command: vec!["uname".to_owned(), "-a".to_owned()],
+            constraints: vec![Constraint::never_preempt()],
             queue_time_limit: Some(proto_duration(QUEUE_TIME_LIMIT)),
             ..JobSpec::default()
         };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cli_base::view::outcome::job_ended;
-use proto::v1::{CancelJobRequest, GetJobRequest, Job, JobState, ListJobsRequest};
+use proto::v1::{CancelJobRequest, Constraint, GetJobRequest, Job, JobState, ListJobsRequest};
 
 use super::{
     program::Program,
@@ -33,7 +33,11 @@ pub fn submitting(mut program: Program, subject: &Subject, pool: &str) -> Progra
         .command
         .args(["submit", "--name", subject.job_name.as_str()])
         .args(["--cpus", "0.1", "--total-time", TOTAL_TIME])
-        .arg(format!("--constraint=pool={pool}"));
+        .arg(format!("--constraint=pool={pool}"))
+        .arg(format!(
+            "--constraint={}",
+            Constraint::never_preempt().text()
+        ));
     program
 }
 

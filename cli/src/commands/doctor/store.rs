@@ -20,7 +20,8 @@ use proto::{
     constraint::WORKER_LABEL,
     v1::{
         CancelJobRequest, Cause, Constraint, Input, JobSpec, JobState, ListProgressRequest,
-        ListTasksRequest, Output, RemoveJobRequest, Resources, SubmitJobRequest, WorkerState,
+        ListTasksRequest, Output, PlanJobsRequest, RemoveJobRequest, Resources, SubmitJobRequest,
+        WaitReason, WorkerState,
     },
 };
 use tokio::time::{Instant, sleep};
@@ -133,7 +134,15 @@ fn copy_job(worker: &str, sample: &Location, copy: &Location) -> JobSpec {
 }
 
 /// Submits a job, judges it, and removes it.
-async fn run_job(grid: &client::Grid, spec: JobSpec) -> Verdict {
+async fn run_job(grid: &client::Grid, mut spec: JobSpec) -> Verdict {
+    match needs_eviction(grid, &spec).await {
+        Ok(false) => {}
+        Ok(true) => return Verdict::Unknown("it is full, and a check evicts no task".to_owned()),
+        Err(error) => return Verdict::Unknown(error.to_string()),
+    }
+
+    // The worker may fill up before the job arrives.
+    spec.constraints.push(Constraint::never_preempt());
     let request = SubmitJobRequest {
         spec: Some(spec.into()),
         ..SubmitJobRequest::default()
@@ -151,6 +160,23 @@ async fn run_job(grid: &client::Grid, spec: JobSpec) -> Verdict {
 
     remove(grid, job_id).await;
     verdict.unwrap_or_else(|error| Verdict::Unknown(error.to_string()))
+}
+
+/// Whether a job would evict a task, now or when its protection ends. Grids that ignore [`Constraint::never_preempt`] tell
+/// that too.
+async fn needs_eviction(grid: &client::Grid, spec: &JobSpec) -> Result<bool, client::Error> {
+    let request = PlanJobsRequest {
+        specs: vec![spec.clone()],
+        edges: Vec::new(),
+    };
+    let mut planned = briefly(grid).jobs().plan(request).await?;
+    let plan = planned.plans.pop().unwrap_or_default();
+
+    let evicts_later = plan
+        .reasons
+        .iter()
+        .any(|one| one.reason() == WaitReason::Preempting);
+    Ok(plan.victims > 0 || evicts_later)
 }
 
 /// The state in which a job has ended; `None` if it doesn't end in time.

@@ -97,3 +97,30 @@ fn an_evicted_and_requeued_task_resumes_from_its_checkpoint_and_publishes_once()
     grid.millgrid(["submit", "--queue", "night", "--at-most-once", "--", "true"])
         .complains(&["preemptible"]);
 }
+
+#[test]
+fn a_test_job_evicts_nobody() {
+    let grid = Grid::start(Options {
+        workers: 1,
+        cpus: 1,
+        ..Options::default()
+    });
+    grid.shell("millgrid queue create spare --tier -1 --preemptible --min-run 0s")
+        .ok();
+    let victim = grid.submit_shell(&["--queue", "spare"], "echo begun; exec sleep 600");
+    until("it has begun", SHORT_TIMEOUT, || {
+        grid.logs(victim) == "begun\n"
+    });
+
+    let findings = grid
+        .shell("millgrid doctor --s3 s3://dev/doctor/ -o json")
+        .stdout;
+    let queue = grid.shell("millgrid queue show spare -o json").ok().json();
+    assert_eq!(whole(&queue, "evictions"), 0);
+    assert!(findings.contains("a check evicts no task"), "{findings}");
+
+    // It would keep the room, so the next job runs only if this one has evicted nobody.
+    grid.submit_shell(&["--constraint", "!millgrid/preempt"], "exec sleep 600");
+    let urgent = grid.submit_shell(&["--priority", "1"], "true");
+    grid.succeeds(urgent, SHORT_TIMEOUT);
+}
