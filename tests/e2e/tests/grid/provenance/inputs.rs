@@ -148,3 +148,19 @@ fn outputs_that_miss_their_directory_get_a_way_out() {
     .exits(1)
     .complains(&["`results/` is not shipped", "mkdir -p results"]);
 }
+
+#[test]
+fn replace_spares_an_input_only_where_it_was_the_users() {
+    let grid = Grid::shared();
+    let shell = shell_of(&grid, "base-ann");
+
+    let left = shell(
+        "echo mine > base.pt
+         millgrid run --in base.pt --out '*.pt' --fetch . -- touch tuned.pt >&2
+         millgrid fetch last --to copy >&2
+         millgrid run --out other -- touch other
+         for to in . copy; do millgrid fetch last --to $to --replace >&2; done
+         find . -name '*.pt'",
+    );
+    assert_eq!(left.ok().stdout, "./base.pt\n");
+}
