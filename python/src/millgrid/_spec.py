@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Union
 
-from . import _commands
+from . import _chdir, _commands
 from . import _grammar as grammar
 from . import _rows, _sweeps, _unused_names
 from ._env import Env
@@ -165,6 +165,8 @@ class ProjectOptions(TypedDict, total=False):
     #: job's table of parameters, `https://HOST/PATH#sha256=HEX`, or a local file or directory. With placeholders, as in
     #: `{file}`, each task gets only its own. In a list, each keeps its own name.
     inputs: Inputs
+    #: Send the symbolic links in local input directories as links, even if they lead out, e.g. to a shared file system.
+    keep_links: bool
 
 
 class Options(Needs, ImageOptions, ProjectOptions, NodeOptions, total=False):
@@ -229,7 +231,8 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     task_files = _tasks(spec, options, store, scheduled=scheduled)
     add_outputs(spec, options.get("outputs", {}))
     _resuming(spec, options)
-    add_inputs(spec, options.get("inputs", {}), store, archives)
+    keep_links = options.get("keep_links", False)
+    add_inputs(spec, options.get("inputs", {}), store, archives, keep_links=keep_links)
     used = _check_placeholders(spec, scheduled)
     _sweeps.warn_of_mistakes(spec, used)
     sources = [source for _, source in check_inputs(options.get("inputs", {}))]
@@ -238,7 +241,7 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     if spec.reuse_by_row:
         _sweeps.warn_of_index(spec)
     if task_files.found:
-        archives.add_task_files(spec, task_files.found, store)
+        archives.add_task_files(spec, task_files.found, store, keep_links=keep_links)
     project.add_to(spec, archives, store, same_python=same_python)
     launcher.wrap(spec, project, archives, store)
     # The command line lists the project first, and the order is part of the key for reuse.
@@ -396,10 +399,8 @@ def add_outputs(spec: jobs.JobSpec, outputs: Sequence[str] | Mapping[str, str | 
             message = f"`{to.prefix}` is a prefix, to which `{name}` is appended; write `{to.prefix.removesuffix(name)}`"
             warnings.warn(Kind.DOUBLED_NAME.tag(message), stacklevel=4)
         spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional, stream=to.stream, to_grid=to.prefix is None)
-    texts = [*spec.command, *spec.env.values(), spec.script.decode(errors="replace")]
-    if outputs and spec.chdir and not any("MILLGRID_WORK" in text for text in texts):
-        message = "`outputs` are collected from the task's own directory, not from `chdir`"
-        warnings.warn(f"{message}; have the task write or copy them to `$MILLGRID_WORK`", stacklevel=4)
+    if warning := _chdir.outputs_warning(spec):
+        warnings.warn(warning, stacklevel=4)
 
 
 def _resuming(spec: jobs.JobSpec, options: Options) -> None:
@@ -417,6 +418,8 @@ def _resuming(spec: jobs.JobSpec, options: Options) -> None:
         spec.checkpoint.path = path
         if interval:
             spec.checkpoint.interval.CopyFrom(grammar.duration("checkpoint", interval))
+        if warning := _chdir.checkpoint_warning(spec):
+            warnings.warn(warning, stacklevel=4)
 
 
 def _after(spec: jobs.JobSpec, options: Needs) -> None:

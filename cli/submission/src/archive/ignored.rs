@@ -1,6 +1,6 @@
 //! The rules for what is left out of a project. The first that applies decides:
 //!
-//! 1. `.git` is never shipped.
+//! 1. `.git` and the bookkeeping of fetches are never shipped.
 //! 2. `.millgridignore` files, of which `!` lines re-include what a later rule would leave out.
 //! 3. The project's lock files and `.python-version` are shipped.
 //! 4. `.gitignore` files, in the project and above it in its repository. They don't apply to tracked files.
@@ -8,8 +8,8 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    fs::{File, FileType},
-    io::Read,
+    ffi::OsStr,
+    fs::FileType,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
@@ -17,45 +17,25 @@ use std::{
 use cli_base::{
     failure::Failure,
     local::{
-        destination::{FETCH_KEPT, FETCH_PARTIAL},
+        destination::{FETCH_RECORD, is_fetch_bookkeeping},
         files,
     },
 };
 
 use super::{
+    credentials,
     pattern::{Pattern, expand_braces},
     tracked,
 };
 
 const OWN_FILE: &str = ".millgridignore";
 const GIT_FILE: &str = ".gitignore";
-/// The record in a fetched directory of where its files came from.
-pub const FETCH_RECORD: &str = ".millgrid-fetch.json";
 /// The start of the table of tasks in a fetched directory.
 const TABLE_HEADER: &[u8] = b"directory,state";
 /// Projects often keep these out of git, but their environment depends on them.
 const ENVIRONMENT_FILES: [&str; 3] = ["uv.lock", "pixi.lock", ".python-version"];
-/// The suffixes of `.env.*` files that hold no secrets by convention.
-const EXAMPLES: [&str; 3] = ["example", "sample", "template"];
-/// The ends of paths that often hold credentials. A build may need them, so they are shipped.
-const CREDENTIALS: [&str; 12] = [
-    ".netrc",
-    "_netrc",
-    ".pypirc",
-    ".npmrc",
-    ".pgpass",
-    ".git-credentials",
-    ".s3cfg",
-    ".Renviron",
-    "kaggle.json",
-    ".aws/credentials",
-    ".docker/config.json",
-    ".kube/config",
-];
 /// Bytes that the braces of one `.millgridignore` expand to.
 const MAX_EXPANDED_BYTES: usize = 1 << 20;
-/// The start of a file that is searched for the header of a private key.
-const KEY_HEADER_BYTES: u64 = 100;
 
 /// The decision on one file or directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,7 +123,7 @@ impl Rules {
     pub fn verdict(&self, path: &Path, kind: FileType) -> Verdict {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let is_directory = kind.is_dir();
-        if name == ".git" {
+        if path.file_name().is_some_and(is_never_shipped) {
             return Verdict::Ignored;
         }
         if let Some(is_ignored) = self.ignores(|level| &level.own, path, is_directory) {
@@ -162,8 +142,7 @@ impl Rules {
         if is_directory {
             let is_environment =
                 path.join("pyvenv.cfg").exists() || path.join("conda-meta").is_dir();
-            let is_scratch = ["__pycache__", FETCH_PARTIAL, FETCH_KEPT].contains(&&*name);
-            return if is_environment || is_scratch {
+            return if is_environment || name == "__pycache__" {
                 Verdict::Ignored
             } else if is_fetched(path) {
                 Verdict::Fetched
@@ -171,13 +150,9 @@ impl Rules {
                 Verdict::Shipped
             };
         }
-        let is_dotenv = name == ".env"
-            || name
-                .strip_prefix(".env.")
-                .is_some_and(|suffix| !EXAMPLES.contains(&suffix));
         match kind.is_file() {
-            true if is_dotenv || is_private_key(path) => Verdict::Secret,
-            true if CREDENTIALS.iter().any(|end| path.ends_with(end)) => Verdict::Sensitive,
+            true if credentials::is_secret(path) => Verdict::Secret,
+            true if credentials::is_usual_place(path) => Verdict::Sensitive,
             _ => Verdict::Shipped,
         }
     }
@@ -296,7 +271,7 @@ pub fn lines_to_ship(project: &Path, file: &Path) -> Option<Vec<(String, PathBuf
     let mut level = rules.levels.len();
     let mut directory = root.clone();
     for name in file.iter().filter(|name| *name != ".") {
-        if name == ".." || name == ".git" || path.is_symlink() {
+        if name == ".." || is_never_shipped(name) || path.is_symlink() {
             return None;
         }
         if path.join(OWN_FILE).is_file() {
@@ -357,6 +332,10 @@ pub fn line_to_leave_out(project: &Path, directory: &Path) -> Option<String> {
     ))
 }
 
+fn is_never_shipped(name: &OsStr) -> bool {
+    name == ".git" || is_fetch_bookkeeping(name)
+}
+
 /// A path as a pattern that matches only itself.
 fn escaped(path: String) -> String {
     "\\*?[{ ".chars().fold(path, |text, special| {
@@ -375,14 +354,4 @@ pub fn is_fetched(directory: &Path) -> bool {
     table.is_file()
         && files::read_bounded(Some(&table), TABLE_HEADER.len())
             .is_ok_and(|start| start.starts_with(TABLE_HEADER))
-}
-
-fn is_private_key(path: &Path) -> bool {
-    let mut start = Vec::new();
-    // A file that can't be read is reported when its content is needed.
-    let _ = File::open(path).and_then(|file| file.take(KEY_HEADER_BYTES).read_to_end(&mut start));
-    let start = String::from_utf8_lossy(&start);
-    start
-        .lines()
-        .any(|line| line.starts_with("-----BEGIN ") && line.contains("PRIVATE KEY"))
 }

@@ -1,7 +1,7 @@
 //! A directory that may hold the user's files and those of earlier fetches (`docs/design/fetching.md`).
 //!
-//! *Invariant*: a file is deleted or overwritten only if a fetch wrote it or brings the same content, it is unchanged,
-//! and no link leads to it. Anything else in the way is kept.
+//! *Invariant*: a file is deleted or overwritten only if a fetch wrote it, it is unchanged, and no link leads to it.
+//! Anything else in the way is kept. A file of the user's stays the user's, even if a result equals it.
 
 mod commit;
 mod strays;
@@ -19,7 +19,7 @@ use std::{
 
 use cli_base::{
     failure::Failure,
-    local::destination::{self, FETCH_KEPT, FETCH_PARTIAL},
+    local::destination::{self, FETCH_BOOKKEEPING},
     view::{counted, warning},
 };
 
@@ -212,6 +212,11 @@ impl<'a> Directory<'a> {
 
         for job in &mut record.jobs {
             job.retain_files(|file| !own_paths.contains(&file.path) && self.find(file).is_some());
+
+            // The user's files are neither deleted, nor named as those of another job.
+            if deletes || !job.is_same_job(&self.job) {
+                job.retain_files(|file| !file.is_users());
+            }
         }
         if deletes {
             remarks.extend(self.delete_earlier(&mut record, &own));
@@ -306,7 +311,7 @@ impl<'a> Directory<'a> {
 /// A path in which each name that a fetch uses for itself has the prefix `output`.
 pub(super) fn unreserved(path: &str) -> String {
     let parts = path.split('/').map(|part| {
-        let mut reserved = [record::NAME, FETCH_PARTIAL, FETCH_KEPT].into_iter();
+        let mut reserved = FETCH_BOOKKEEPING.into_iter();
         let is_reserved = reserved.any(|name| part.eq_ignore_ascii_case(name));
         format!("{}{part}", if is_reserved { "output" } else { "" })
     });

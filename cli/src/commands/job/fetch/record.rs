@@ -13,6 +13,7 @@ use std::{
 
 use cli_base::{
     failure::Failure,
+    local::destination::FETCH_RECORD,
     view::{
         some, text,
         times::{Moment, moment},
@@ -25,7 +26,7 @@ use serde_json::value::RawValue;
 use super::provenance::{self, FetchedProvenance, InputList, SharedInputs};
 
 /// The record's name in a fetched directory.
-pub(super) const NAME: &str = submission::FETCH_RECORD;
+pub(super) const NAME: &str = FETCH_RECORD;
 const SCHEMA: &str = "millgrid/fetch/v1";
 /// The largest record that is read: that of about three million files.
 const MAX_RECORD_BYTES: u64 = 1 << 30;
@@ -140,6 +141,9 @@ pub(super) struct FetchedFile {
     /// Whether the file is an input that the task didn't change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unchanged_input: bool,
+    /// Whether the user had an equal file in this place already. See [`Self::is_users`] for its default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preexisting: Option<bool>,
 }
 
 impl Record {
@@ -386,6 +390,7 @@ impl FetchedFile {
             etag: None,
             link: None,
             unchanged_input: false,
+            preexisting: None,
         }
     }
 
@@ -395,6 +400,18 @@ impl FetchedFile {
             link: Some(target.to_owned()),
             ..Self::new(path, blake3::Hasher::new().update(target.as_bytes()))
         }
+    }
+
+    /// Whether the file is the user's own, which only equals a result.
+    ///
+    /// Release 0.5.0 doesn't record that. An unchanged input in its records may be the very file that was submitted.
+    pub fn is_users(&self) -> bool {
+        self.preexisting.unwrap_or(self.unchanged_input)
+    }
+
+    /// Records whose the file is.
+    pub fn set_users(&mut self, is_users: bool) {
+        self.preexisting = (is_users || self.unchanged_input).then_some(is_users);
     }
 
     /// Whether the file or link at this path is as the fetch wrote it.

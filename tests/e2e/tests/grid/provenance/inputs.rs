@@ -132,10 +132,35 @@ fn outputs_that_miss_their_directory_get_a_way_out() {
 
     shell("millgrid run --chdir / --out f -- sh -c 'touch $MILLGRID_WORK/f'").ok();
 
+    let submitted = shell("millgrid submit --chdir $PWD --out f --checkpoint c -- touch f").ok();
+    for warning in ["warning: `--out`", "warning: `--checkpoint`"] {
+        assert!(submitted.stderr.contains(warning), "{}", submitted.stderr);
+    }
+    for verb in ["wait", "show", "explain"] {
+        let said = shell(&format!("millgrid {verb} last 2>&1")).stdout;
+        assert!(said.contains("`--chdir`"), "{verb}: {said}");
+    }
+
     shell(
         "mkdir -p code/results; echo results/ > code/.gitignore
          millgrid run --ship code --out results/ -- touch results/a",
     )
     .exits(1)
     .complains(&["`results/` is not shipped", "mkdir -p results"]);
+}
+
+#[test]
+fn replace_spares_an_input_only_where_it_was_the_users() {
+    let grid = Grid::shared();
+    let shell = shell_of(&grid, "base-ann");
+
+    let left = shell(
+        "echo mine > base.pt
+         millgrid run --in base.pt --out '*.pt' --fetch . -- touch tuned.pt >&2
+         millgrid fetch last --to copy >&2
+         millgrid run --out other -- touch other
+         for to in . copy; do millgrid fetch last --to $to --replace >&2; done
+         find . -name '*.pt'",
+    );
+    assert_eq!(left.ok().stdout, "./base.pt\n");
 }
