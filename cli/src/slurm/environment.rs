@@ -103,24 +103,31 @@ impl Default for Export {
     }
 }
 
+/// The variables that choose GPUs. The worker sets them for a job that has GPUs.
+const GPU_VARIABLES: [&str; 2] = ["CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER"];
+
+/// Whether this process is part of a job that has GPUs.
+pub fn has_gpus() -> bool {
+    env::var_os("MILLGRID_GPUS").is_some_and(|count| count != "0")
+}
+
 /// Whether a variable is left out of `ALL`: the shell's own, Slurm's, Millgrid's identity and endpoints, and the numbers
-/// of the submitter's GPUs.
+/// of the submitter's GPUs, which [`gpu_lines`] passes on.
 fn stays(name: &OsStr) -> bool {
     let name = name.as_bytes();
     let theirs = |prefix: &&[u8]| name.starts_with(prefix);
     matches!(name, b"_" | b"SHLVL" | b"PWD" | b"OLDPWD")
-        || matches!(name, b"CUDA_VISIBLE_DEVICES" | b"CUDA_DEVICE_ORDER")
+        || GPU_VARIABLES.iter().any(|one| name == one.as_bytes())
         || [b"SLURM".as_slice(), b"SBATCH_", b"MILLGRID_"]
             .iter()
             .any(theirs)
 }
 
-/// The variables by which the worker tells each node of a multi-node job its own rank and devices.
-const NODE_VARIABLES: [&str; 8] = [
+/// The variables by which the worker tells each node of a multi-node job its own rank.
+const NODE_VARIABLES: [&str; 7] = [
     "RANK",
     "NODE_RANK",
     "PET_NODE_RANK",
-    "CUDA_VISIBLE_DEVICES",
     "USER",
     "LOGNAME",
     "SLURM_TASK_PID",
@@ -143,6 +150,7 @@ pub fn belongs_to_node(name: &OsStr, value: &OsStr) -> bool {
     let is_interface = name.as_bytes().ends_with(b"_SOCKET_IFNAME");
     name.as_bytes().starts_with(b"MILLGRID_")
         || NODE_VARIABLES.iter().any(|one| name == *one)
+        || (name == "CUDA_VISIBLE_DEVICES" && has_gpus())
         || (is_interface && env::var_os("MILLGRID_INTERFACE").is_some_and(|own| own == value))
 }
 
@@ -159,7 +167,9 @@ fn belongs_to_job(name: &OsStr, value: &OsStr) -> bool {
 pub fn script(export: &Export) -> Vec<u8> {
     // Equal environments are stored once, whatever order they had.
     let mut variables = BTreeMap::new();
+    let mut lines = Vec::new();
     if export.all {
+        lines.extend(gpu_lines());
         variables.extend(env::vars_os().filter(|(name, value)| is_inherited(name, value)));
     }
 
@@ -174,7 +184,21 @@ pub fn script(export: &Export) -> Vec<u8> {
     if variables.contains_key(OsStr::new(THREADS)) {
         variables.insert(DEFAULT_THREADS.into(), OsString::new());
     }
-    write(&Vec::from_iter(variables))
+    lines.extend(write(&Vec::from_iter(variables)));
+    lines
+}
+
+/// The lines that give the submitter's [`GPU_VARIABLES`] to a job without GPUs. The script decides, because a job's GPUs
+/// aren't settled when it is written.
+fn gpu_lines() -> Vec<u8> {
+    let mut lines = Vec::new();
+    for name in GPU_VARIABLES {
+        if let Some(value) = env::var_os(name) {
+            lines.extend(br#"[ "${MILLGRID_GPUS:-0}" != 0 ] || "#);
+            lines.extend(export_line(name, value.as_bytes()));
+        }
+    }
+    lines
 }
 
 /// The script's lines for the submitter's settings of Slurm's commands, such as `SBATCH_ACCOUNT` and `SLURM_MPI_TYPE`.

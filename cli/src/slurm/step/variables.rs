@@ -10,6 +10,7 @@ use submission::sbatch::variables::per_node;
 
 use super::{JobStep, mpi};
 use crate::slurm::{
+    environment::has_gpus,
     limits::UMASK,
     threads::{self, DEFAULT_THREADS, THREADS},
 };
@@ -85,7 +86,10 @@ fn gpus(step: &JobStep, rank: u32) -> Vec<(&'static str, String)> {
     let Some(list) = env::var(DEVICES).ok().filter(|list| !list.is_empty()) else {
         return Vec::new();
     };
-    let mut variables = vec![("SLURM_STEP_GPUS", list.clone())];
+    let mut variables = Vec::new();
+    if has_gpus() {
+        variables.push(("SLURM_STEP_GPUS", list.clone()));
+    }
 
     let each = step.settings.gpus_per_task as usize;
     if each > 0 {
