@@ -70,7 +70,7 @@ async fn change(verb: &str, jobs: &[String], context: &Context) -> Result<u8, Fa
         ));
     }
     let mut code = 0;
-    for text in jobs.iter().flat_map(|list| list.split(',')) {
+    for text in jobs.iter().flat_map(|list| listing::split_ids(list)) {
         let selector = slurm::selector(text).map_err(|problem| Failure::usage("", problem))?;
         if verb == "requeue" && is_self(&selector) {
             ask_for_requeue()?;
@@ -91,13 +91,14 @@ async fn change_one(verb: &str, selector: &Selector, context: &Context) -> Resul
     let JobRef::Id(job_id) = selector.job else {
         return Ok(());
     };
-    if verb != "requeue" && !selector.tasks.is_empty() {
-        return Err(Failure::usage(
-            "",
-            format!("{selector} is part of a job; only whole jobs can be held and released"),
-        ));
-    }
     let grid = context.grid()?;
+    if verb != "requeue" && !covers_pending_tasks(&grid, job_id, &selector.tasks).await? {
+        let message = format!("can't {verb} only some elements of job {job_id}");
+        return Err(Failure::usage("", message).hint(format!(
+            "`scontrol {verb} {job_id}` applies to all its pending elements"
+        )));
+    }
+
     let request_id = String::new();
     match verb {
         "hold" | "uhold" => {
@@ -113,6 +114,35 @@ async fn change_one(verb: &str, selector: &Selector, context: &Context) -> Resul
         _ => return requeue(&grid, job_id, selector.tasks.clone()).await,
     };
     Ok(())
+}
+
+/// Whether a hold of these tasks amounts to one of their job, which is the only kind that the grid has. That is so for the
+/// `42_[3-9]` that `squeue` prints.
+async fn covers_pending_tasks(
+    grid: &client::Grid,
+    job_id: u64,
+    ranges: &[IndexRange],
+) -> Result<bool, Failure> {
+    if ranges.is_empty() {
+        return Ok(true);
+    }
+
+    let request = ListTasksRequest {
+        job_id,
+        states: listing::WAITING_TASK_STATES.map(i32::from).to_vec(),
+        ..ListTasksRequest::default()
+    };
+    let is_named = |index: u64| ranges.iter().any(|range| range.position(index).is_some());
+
+    let mut has_pending = false;
+    let mut are_all_named = true;
+    let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
+        has_pending |= !tasks.is_empty();
+        are_all_named = tasks.iter().all(|task| is_named(task.index));
+        are_all_named
+    });
+    pages.await?;
+    Ok(has_pending && are_all_named)
 }
 
 /// Stops and requeues the running ones of these tasks, and runs the finished ones again.

@@ -49,7 +49,7 @@ const ENDED_AFTER_RULES: u32 = 11;
 /// The label of an array with one element, which nothing else tells from a plain job.
 pub const ARRAY_LABEL: &str = "slurm_array";
 
-const WAITING_TASK_STATES: [TaskState; 2] = [TaskState::Waiting, TaskState::Queued];
+pub const WAITING_TASK_STATES: [TaskState; 2] = [TaskState::Waiting, TaskState::Queued];
 /// The states of tasks that are on a worker.
 pub const STARTED_TASK_STATES: [TaskState; 2] = [TaskState::Leased, TaskState::Running];
 /// The states of tasks that have ended.
@@ -90,6 +90,17 @@ pub fn selectors(ids: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Vec<S
     ids.into_iter()
         .map(|id| slurm::selector(id.as_ref()).map_err(|problem| Failure::usage("", problem)))
         .collect()
+}
+
+/// The IDs in a list such as `41,42_[1,3]`.
+pub fn split_ids(list: &str) -> impl Iterator<Item = &str> {
+    let mut is_in_brackets = false;
+    list.split(move |letter: char| {
+        if matches!(letter, '[' | ']') {
+            is_in_brackets = letter == '[';
+        }
+        letter == ',' && !is_in_brackets
+    })
 }
 
 /// Whether all ids are like `42.0`. The steps of `srun` have no records here, and such an id asks for no other step.
