@@ -17,6 +17,7 @@ mod layout;
 mod limits;
 mod listing;
 mod nodes;
+mod option_variables;
 mod pattern;
 mod queue;
 mod state;

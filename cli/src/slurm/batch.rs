@@ -31,6 +31,7 @@ use submission::{
 
 use super::{
     environment, exit_codes, listing,
+    option_variables::OptionVariables,
     wrapper::{self, ScriptKind},
 };
 use crate::commands::wait;
@@ -59,7 +60,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     };
     let command = script_command(&given.words);
     let script = script::read(&mut given)?;
-    let (mut given, unread_lines) = match with_defaults(given, &script) {
+    let (mut given, notes) = match with_defaults(given, &script) {
         Ok(merged) => merged,
         Err(failure) => return Ok(bad_option(&failure)),
     };
@@ -76,7 +77,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
 
     // The grid's nodes start together in any case.
     given.pass("wait-all-nodes");
-    manner.note(given.remark().iter().chain(&unread_lines));
+    manner.note(given.remark().iter().chain(&notes));
 
     let built = build(asked, script, context).await?;
     manner.note(&built.notes);
@@ -105,28 +106,27 @@ fn bad_option(failure: &Failure) -> u8 {
 }
 
 /// Completes the command line's options from the environment, then from `#PBS` lines, then from `#SBATCH` lines. Also
-/// returns notes on the script's lines that weren't understood.
+/// returns notes on the variables and the script's lines that are ignored.
 fn with_defaults(given: ParsedArgs, script: &Script) -> Result<(ParsedArgs, Vec<String>), Failure> {
     let text = String::from_utf8_lossy(&script.body);
     let header = Header::read(&script.name, &text)?;
     let mut directives = header.map(|header| header.given).unwrap_or_default();
 
-    let variables = SYNTAX
-        .environment("SBATCH_")
-        .only(OPTIONS_WITH_VARIABLES)
+    let variables = OptionVariables::read(&SYNTAX, OPTIONS_WITH_VARIABLES);
+    let mut notes = variables.warnings;
+    let defaults = variables
+        .options
         .or_variables("mem=SBATCH_MEM_PER_NODE verbose=SBATCH_DEBUG");
-    let mut given = given.over(variables);
+    let mut given = given.over(defaults);
 
     let ignores_pbs = given.flag("ignore-pbs") | directives.flag("ignore-pbs");
     if ignores_pbs {
-        return Ok((given.over(directives), Vec::new()));
+        return Ok((given.over(directives), notes));
     }
 
     let (pbs, unread_lines) = sbatch::pbs::read(&text);
-    Ok((
-        given.over(pbs).over(directives),
-        Vec::from_iter(unread_lines),
-    ))
+    notes.extend(unread_lines);
+    Ok((given.over(pbs).over(directives), notes))
 }
 
 impl Manner {

@@ -1,6 +1,6 @@
 //! `scancel`: ends jobs and steps, or sends them a signal.
 
-mod signal;
+pub(super) mod signal;
 
 use cli_base::{
     connection::context::Context,
@@ -13,12 +13,13 @@ use cli_base::{
 };
 use jiff::Timestamp;
 use proto::v1::CancelJobRequest;
-use submission::sbatch::getopt::{ParsedArgs, Syntax};
+use submission::sbatch::getopt::{self, ParsedArgs, Syntax};
 use tonic::Code;
 
 use self::signal::{Recipients, SignalOutcome};
 use super::{
     listing::{self, Filter, Line},
+    option_variables::OptionVariables,
     state::States,
 };
 
@@ -65,10 +66,13 @@ struct Selection {
 
 /// Runs `scancel`. Jobs that have ended stay as they are.
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let variables = SYNTAX.environment("SCANCEL_").only(OPTIONS_WITH_VARIABLES);
-    let mut given = SYNTAX.parse(words)?.over(variables);
+    let variables = OptionVariables::read(&SYNTAX, OPTIONS_WITH_VARIABLES);
+    let mut given = SYNTAX.parse(words)?.over(variables.options);
+    for warning in &variables.warnings {
+        getopt::note(SYNTAX.program, warning);
+    }
 
-    let ids = given.words.iter().flat_map(|word| word.split(','));
+    let ids = given.words.iter().flat_map(|word| listing::split_ids(word));
     let mut targets = ids.map(Target::parse).collect::<Result<Vec<_>, _>>()?;
     let mut order = Order::take(&mut given)?;
     let selection = Selection::take(&mut given)?;
