@@ -1,5 +1,6 @@
 //! `srun`: within a job it starts processes on the job's nodes; elsewhere it submits a job and mirrors it.
 
+mod forwarding;
 mod layout;
 mod mpi;
 mod processes;
@@ -8,6 +9,7 @@ mod settings;
 mod signals;
 mod streams;
 mod variables;
+mod workers;
 
 use std::{env, net::IpAddr, process::Command};
 

@@ -11,7 +11,10 @@ use cli_base::{failure::Failure, grammar::slurm};
 use serde::{Deserialize, Serialize};
 use submission::sbatch::{OptionError, getopt::ParsedArgs, read};
 
-use super::remote;
+use super::{
+    remote,
+    workers::{self, WorkerRanks},
+};
 
 /// Processes of one step on one node.
 const MAX_PROCESSES: u64 = 10_000;
@@ -116,6 +119,7 @@ impl Allocation {
         };
         let mut available = AvailableNodes {
             nodes: self.nodes.clone(),
+            workers: None,
             aliases: BTreeMap::new(),
         };
         available.nodes.retain(|node| node.rank >= skipped);
@@ -208,6 +212,8 @@ impl Allocation {
 /// The nodes that a step may still choose from.
 struct AvailableNodes {
     nodes: Vec<Node>,
+    /// `None` until the grid has been asked.
+    workers: Option<WorkerRanks>,
     /// The host names of the nodes that have been asked for them, by rank.
     aliases: BTreeMap<u32, Vec<String>>,
 }
@@ -233,7 +239,7 @@ impl AvailableNodes {
 
         let mut listed = ListedNodes::default();
         for name in names {
-            match self.position_of(&name) {
+            match self.position_of(&name)? {
                 Some(position) => listed.nodes.push(self.nodes.remove(position)),
                 None => listed.unknown.push(name),
             }
@@ -241,18 +247,28 @@ impl AvailableNodes {
         Ok(listed)
     }
 
-    /// Finds a node by its name or as `node-RANK`, or else by a host name, for which the nodes have to be asked.
-    fn position_of(&mut self, name: &str) -> Option<usize> {
+    /// Finds a node by its name or as `node-RANK`, or else by its worker's name or a host name, for which the grid and the
+    /// nodes have to be asked.
+    fn position_of(&mut self, name: &str) -> Result<Option<usize>, Failure> {
         let has_name = |node: &Node| node.name == name || format!("node-{}", node.rank) == name;
         if let Some(position) = self.nodes.iter().position(has_name) {
-            return Some(position);
+            return Ok(Some(position));
         }
 
-        self.nodes.iter().position(|node| {
+        let workers = match &self.workers {
+            Some(workers) => workers,
+            None => self.workers.insert(workers::ranks()?),
+        };
+        if let Some(&rank) = workers.get(name) {
+            let has_rank = |node: &Node| u64::from(node.rank) == rank;
+            return Ok(self.nodes.iter().position(has_rank));
+        }
+
+        Ok(self.nodes.iter().position(|node| {
             let known = self.aliases.entry(node.rank);
             let aliases = known.or_insert_with(|| remote::names_of(node.rank));
             aliases.iter().any(|alias| alias == name)
-        })
+        }))
     }
 }
 

@@ -232,6 +232,8 @@ async fn wait(
         libc::SIGTERM,
         libc::SIGINT,
         libc::SIGHUP,
+        libc::SIGQUIT,
+        libc::SIGALRM,
         libc::SIGUSR1,
         libc::SIGUSR2,
         libc::SIGURG,
@@ -318,6 +320,8 @@ impl Children {
                 }
                 number = signals.any() => match Signal::from_named_raw(number) {
                     Some(Signal::URG) => stop(running),
+                    // Slurm's `srun` ignores it too.
+                    Some(Signal::ALARM) => {}
                     signal => send(running, |_| signal),
                 },
                 Some(()) = reach(term_at) => {

@@ -9,6 +9,7 @@ use cli_base::{
 };
 use tokio::time::{Instant, timeout};
 
+use super::forwarding;
 use crate::commands::{run::mirror::Mirror, wait};
 
 /// A second Ctrl-C within this time ends a running job.
@@ -38,7 +39,8 @@ pub async fn submit_and_follow(
     quits_on_interrupt: bool,
     context: &Context,
 ) -> Result<u8, Failure> {
-    let mut signals = Signals::new(&[libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM])?;
+    let ending = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
+    let mut signals = Signals::new(&[ending.as_slice(), &forwarding::SIGNALS].concat())?;
 
     let mut submit = pin!(submit);
     tokio::select! {
@@ -128,6 +130,10 @@ async fn wait_for_abort(signals: &mut Signals, mirror: &Mirror, quits_on_interru
 
         if !has_started(mirror).await {
             return Abort::Unstarted;
+        }
+        if forwarding::SIGNALS.contains(&signal) {
+            forwarding::forward(signal, mirror).await;
+            continue;
         }
         if signal != libc::SIGINT {
             return Abort::Killed;

@@ -31,6 +31,11 @@ WORLD_SIZE=9 A=a PMI_RANK=7 srun -n 1 -r 1 --export=NONE sh -c "$show \$PMI_RANK
 srun sh -c "$show" --standalone | sort
 CUDA_VISIBLE_DEVICES=4,5,6,7 srun -N 1 -n 2 -w "$(uname -n)" --gpus-per-task=2 printenv CUDA_VISIBLE_DEVICES | sort
 srun --wait 1 sh -c 'trap "" TERM; [ $RANK = 0 ] || sleep 600; true'; echo $?
+workers=$(squeue -h -j $SLURM_JOB_ID -o %N)
+for name in $(scontrol show hostnames "$workers"); do
+  echo $(for option in -w -x; do srun -n 1 $option $name printenv MILLGRID_NODE_RANK; done)
+done | sort
+CUDA_VISIBLE_DEVICES=3 srun -w "$workers" printenv CUDA_VISIBLE_DEVICES
 "#;
     fs::write(grid.file("job.sh"), script).unwrap();
     let expected = [
@@ -39,6 +44,8 @@ srun --wait 1 sh -c 'trap "" TERM; [ $RANK = 0 ] || sleep 600; true'; echo $?
         "0/9 0.0 0/1 7\n",
         "0/2 0.0 0/1\n1/2 1.0 0/1\n",
         "4,5\n6,7\n137\n",
+        "0 1\n1 0\n",
+        "3\n3\n",
     ];
     let output = grid.shell("sbatch -Q -W job.sh; cat out; cat err >&2").ok();
     assert_eq!(output.stdout, expected.concat(), "{}", output.stderr);
