@@ -99,6 +99,10 @@ const WRITES: &str = r#"slurm_writes() {
   exit 1
 }"#;
 
+/// Reports a cancel or a time limit in the file for errors. A supervising shell could do that too, but it can't tell the
+/// script's exit code 143 from its death by SIGTERM.
+const STOP_LINE: &str = include_str!("wrapper/stop_line.sh");
+
 /// Starts the script as a child. A child in the background needs its input, SIGINT and SIGQUIT restored.
 const START_CHILD: &str = r#"slurm_env='env --default-signal=INT,QUIT'; $slurm_env true 2>/dev/null || slurm_env=
 { slurm_run $slurm_env "$slurm_script" "$@" <&9 9<&- & } 9<&0
@@ -119,6 +123,9 @@ impl ScriptSetup {
     pub fn script(&self) -> String {
         let mut lines = self.surroundings();
         lines.extend(self.redirections());
+        if self.kind == ScriptKind::Batch {
+            lines.push(STOP_LINE.to_owned());
+        }
         lines.extend(self.run_function());
 
         let needs_supervision = self.warning.is_some() || self.requeue;
@@ -343,6 +350,7 @@ mod tests {
             .current_dir(folder.path())
             .envs(ids)
             .env_remove("MILLGRID_DEADLINE")
+            .env_remove("MILLGRID_JOB_ID")
             .output()
             .unwrap();
 
