@@ -117,6 +117,8 @@ fn check_login_survives_cancel(grid: &Test, lab: &Lab<'_>) {
 
     lab.run("ann", &format!("scancel {job}")).ok();
     assert_eq!(grid.wait_for_end(job, SHORT_TIMEOUT)["state"], "cancelled");
+    let search = format!("grep 'CANCELLED AT' slurm-{job}.out");
+    lab.run("ann", &search).ok();
 
     let status = fs::read_to_string(format!("/proc/{outside}/status")).unwrap();
     assert!(status.contains("State:\tS"), "{status}");
