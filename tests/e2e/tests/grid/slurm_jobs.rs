@@ -30,6 +30,37 @@ fn a_signal_to_srun_ends_its_job_as_in_slurm() {
 }
 
 #[test]
+fn signals_cancels_holds_and_variables_reach_a_job_as_in_slurm() {
+    let grid = replay("interventions.txt");
+
+    grid.shell("SBATCH_MEM=1G SBATCH_CPUS_PER_TASK=2 sbatch -H --ignore-pbs --wrap true")
+        .ok()
+        .complains(&["SBATCH_MEM is ignored", "use --cpus-per-task instead"]);
+}
+
+#[test]
+fn a_time_limit_is_reported_in_the_output_file() {
+    let grid = Grid::start(Options {
+        workers: 1,
+        ..Options::default()
+    });
+    grid.shell(SETUP).ok();
+
+    // Slurm's shortest limit is a minute.
+    let output = grid.shell(
+        "sbatch -Q -H -o out --wrap 'exec sleep 600'
+        { millgrid job set 1 --time 5s; scontrol release 1; millgrid wait 1; } >&2; cat out",
+    );
+
+    let line = output.ok().stdout;
+    assert!(
+        line.starts_with("slurmstepd: error: *** JOB 1 ON "),
+        "{line}"
+    );
+    assert!(line.ends_with(" DUE TO TIME LIMIT ***\n"), "{line}");
+}
+
+#[test]
 fn each_process_gets_its_share_of_threads_unless_the_user_has_chosen() {
     let grid = Grid::start(Options {
         workers: 1,
