@@ -17,12 +17,12 @@ def create(root: Path, *names: str) -> None:
         (root / name).touch()
 
 
-def test_no_upload_has_the_bookkeeping_of_a_fetch(tmp_path: Path) -> None:
+def test_no_upload_has_the_leftovers_of_a_fetch(tmp_path: Path) -> None:
     create(tmp_path, "a", ".millgrid-kept/1/a", ".millgrid-partial/1/a", ".millgrid-fetch.json")
 
-    assert [entry.name for entry in listing.everything(tmp_path)] == ["a"]
-    assert [entry.name for entry in listing.project(tmp_path, [])] == ["a"]
-    assert list(_archive.below(tmp_path).values()) == [tmp_path / "a"]
+    assert [entry.name for entry in listing.everything(tmp_path)] == [".millgrid-fetch.json", "a"]
+    assert [entry.name for entry in listing.project(tmp_path, [])] == [".millgrid-fetch.json", "a"]
+    assert list(_archive.below(tmp_path).values()) == [tmp_path / ".millgrid-fetch.json", tmp_path / "a"]
 
 
 @pytest.mark.parametrize("source", ["exp0", "exp{index}"])

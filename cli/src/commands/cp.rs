@@ -144,7 +144,7 @@ async fn download_prefix(
     Ok(())
 }
 
-/// All files below a folder, in order and without the bookkeeping of fetches; links are followed as the system does.
+/// All files below a folder, in order and without the leftovers of fetches; links are followed as the system does.
 fn list(folder: &Path, files: &mut Vec<PathBuf>, context: &Context) -> Result<(), Failure> {
     let paths: std::io::Result<Vec<PathBuf>> = std::fs::read_dir(folder).and_then(|entries| {
         entries
@@ -154,10 +154,7 @@ fn list(folder: &Path, files: &mut Vec<PathBuf>, context: &Context) -> Result<()
     let mut paths = paths.map_err(|error| Failure::file("read", folder, &error))?;
     paths.sort();
     for path in paths {
-        if path
-            .file_name()
-            .is_some_and(destination::is_fetch_bookkeeping)
-        {
+        if path.file_name().is_some_and(destination::is_fetch_leftover) {
             context.note(&format!(
                 "left out `{}`, which a fetch keeps for itself; to copy it, name it",
                 path.display()

@@ -7,8 +7,6 @@ import zipfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from ._fetch.paths import BOOKKEEPING
-
 #: Endings of files that Python imports from a zip, or that no program reads. Any other file is data that a package
 #: opens beside its code, so that its archive is unpacked on the worker.
 IMPORTED = frozenset({".py", ".pyi", ".typed"})
@@ -22,8 +20,6 @@ def below(path: Path) -> dict[str, Path]:
         return {path.name: path}
     found = {}
     for file in sorted(path.rglob("*")):
-        if file.name in BOOKKEEPING:
-            continue
         name = file.relative_to(path.parent)
         inner = name.parts[1:]
         if file.is_file() and "__pycache__" not in inner and not any(part.startswith(".") for part in inner[:-1]):

@@ -16,9 +16,9 @@ pub const FETCH_RECORD: &str = ".millgrid-fetch.json";
 /// The names that a fetch uses for itself.
 pub const FETCH_BOOKKEEPING: [&str; 3] = [FETCH_RECORD, FETCH_PARTIAL, FETCH_KEPT];
 
-/// Whether a fetch uses this name for itself. No upload of a directory includes such an entry.
-pub fn is_fetch_bookkeeping(name: &OsStr) -> bool {
-    FETCH_BOOKKEEPING.iter().any(|own| name == *own)
+/// Whether this directory holds a fetch's displaced or unfinished files, which no upload includes. Tasks may read the record.
+pub fn is_fetch_leftover(name: &OsStr) -> bool {
+    name == FETCH_KEPT || name == FETCH_PARTIAL
 }
 
 /// The file of this relative name below a folder.

@@ -1,6 +1,6 @@
 //! The rules for what is left out of a project. The first that applies decides:
 //!
-//! 1. `.git` and the bookkeeping of fetches are never shipped.
+//! 1. `.git` and the leftovers of fetches are never shipped.
 //! 2. `.millgridignore` files, of which `!` lines re-include what a later rule would leave out.
 //! 3. The project's lock files and `.python-version` are shipped.
 //! 4. `.gitignore` files, in the project and above it in its repository. They don't apply to tracked files.
@@ -17,7 +17,7 @@ use std::{
 use cli_base::{
     failure::Failure,
     local::{
-        destination::{FETCH_RECORD, is_fetch_bookkeeping},
+        destination::{FETCH_RECORD, is_fetch_leftover},
         files,
     },
 };
@@ -333,7 +333,7 @@ pub fn line_to_leave_out(project: &Path, directory: &Path) -> Option<String> {
 }
 
 fn is_never_shipped(name: &OsStr) -> bool {
-    name == ".git" || is_fetch_bookkeeping(name)
+    name == ".git" || is_fetch_leftover(name)
 }
 
 /// A path as a pattern that matches only itself.

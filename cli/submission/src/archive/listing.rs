@@ -10,7 +10,7 @@ use std::{
 
 use cli_base::{
     failure::Failure,
-    local::destination::is_fetch_bookkeeping,
+    local::destination::is_fetch_leftover,
     view::{self, warning},
 };
 use indicatif::HumanBytes;
@@ -117,7 +117,7 @@ impl Listing {
         let mut paths: Vec<PathBuf> = found
             .map_err(unreadable(directory))?
             .iter()
-            .filter(|entry| !is_fetch_bookkeeping(&entry.file_name()))
+            .filter(|entry| !is_fetch_leftover(&entry.file_name()))
             .map(fs::DirEntry::path)
             .collect();
         paths.sort_unstable();

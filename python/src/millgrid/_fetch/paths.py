@@ -12,12 +12,12 @@ PARTIAL = ".millgrid-partial"
 #: The directory into which the user's files are moved if they are in the way.
 KEPT = ".millgrid-kept"
 #: No upload of a directory includes an entry with one of these names.
-BOOKKEEPING = (RECORD, PARTIAL, KEPT)
+LEFTOVERS = (PARTIAL, KEPT)
 
 
 def unreserved(path: str) -> str:
     """A path in which each name that a fetch uses for itself has the prefix `output`."""
-    return "/".join(f"output{part}" if part.lower() in BOOKKEEPING else part for part in path.split("/"))
+    return "/".join(f"output{part}" if part.lower() in (RECORD, PARTIAL, KEPT) else part for part in path.split("/"))
 
 
 def is_below(root: Path, path: str) -> bool:

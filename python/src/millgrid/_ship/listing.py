@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from .._fetch.paths import BOOKKEEPING
+from .._fetch.paths import LEFTOVERS
 from .ignore import Rules
 
 
@@ -55,7 +55,7 @@ def _walk(
     rules = rules and rules.inside(directory)
     for name in sorted(os.listdir(directory), key=os.fsencode):
         path = directory / name
-        if name in BOOKKEEPING or (rules is not None and not rules.ships(path, secrets)):
+        if name in LEFTOVERS or (rules is not None and not rules.ships(path, secrets)):
             continue
         entry = Entry.of(path, prefix + name, path.lstat())
 
