@@ -43,5 +43,5 @@ def test_outward_links_are_copied_with_warnings_unless_they_are_kept(
     job.retry()
     job.wait(90)
     assert sorted(os.listdir(tmp_path / "shared")) == ["new", "old"]
-    for kind in ("credentials-sent", "followed-links", "edited-files"):
+    for kind in ("credentials-sent", "followed-links", "outward-links", "edited-files"):
         assert kind not in caplog.text

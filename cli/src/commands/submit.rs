@@ -126,7 +126,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let has_image = prepared.spec.image.is_some();
     let request = send::upload_job(prepared, args.request_id.clone(), &grid, context).await?;
 
-    let mut signals = Signals::new(&interrupt::SIGNALS)?;
+    let mut signals = interrupt::catch(!args.returns_at_once())?;
     let submit = send::submit(request, &grid, context);
     let job = match interrupt::answer(submit, &mut signals, context).await? {
         Answer::BeforeSignal(job) => job,

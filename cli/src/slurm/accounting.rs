@@ -57,7 +57,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let table = Table::take(&mut given)?;
     let needs_reasons = table.shows(Column::Reason) || given.get("reason").is_some();
 
-    let jobs = given.list("jobs");
+    let jobs = listing::job_ids(given.take("jobs"));
     let window = Window::take(&mut given, !jobs.is_empty())?;
     let conditions = Conditions::take(&mut given)?;
     let mut filter = Filter {

@@ -34,7 +34,10 @@ use super::{
     option_variables::OptionVariables,
     wrapper::{self, ScriptKind},
 };
-use crate::commands::wait;
+use crate::commands::{
+    submit::interrupt::{self, Answer},
+    wait,
+};
 
 /// The options that `sbatch` takes from variables such as `SBATCH_ACCOUNT`. Slurm has no variable for the others.
 const OPTIONS_WITH_VARIABLES: &str = "account acctg-freq array batch clusters constraint container core-spec cpus-per-gpu \
@@ -152,9 +155,17 @@ impl Manner {
 /// Submits the job, prints its ID, and with `--wait` ends as it does.
 async fn submit(built: PreparedJob, manner: &Manner, context: &Context) -> Result<u8, Failure> {
     let grid = context.grid()?;
-    let job = send::send(built, None, &grid, context)
+    let request = send::upload_job(built, None, &grid, context)
         .await
         .map_err(submission_failure)?;
+
+    let mut signals = interrupt::catch(manner.waits)?;
+    let submit = send::submit(request, &grid, context);
+    let answer = interrupt::answer(submit, &mut signals, context).await;
+    let job = match answer.map_err(submission_failure)? {
+        Answer::BeforeSignal(job) => job,
+        Answer::AfterSignal(job) => return Err(wait::interrupted(&[job.id])),
+    };
 
     if manner.parsable {
         output::line(&job.id.to_string())?;
@@ -167,7 +178,7 @@ async fn submit(built: PreparedJob, manner: &Manner, context: &Context) -> Resul
 
     let ended = tokio::select! {
         ended = wait::for_job(&grid, job.id, |_| {}) => ended?,
-        () = wait::interrupt() => return Err(wait::interrupted(&[job.id])),
+        _ = signals.any() => return Err(wait::interrupted(&[job.id])),
     };
 
     if let Ok(job) = context::job(&grid, job.id).await

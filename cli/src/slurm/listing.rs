@@ -92,6 +92,12 @@ pub fn selectors(ids: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Vec<S
         .collect()
 }
 
+/// The IDs in the value of `--jobs`.
+pub fn job_ids(list: Option<String>) -> Vec<String> {
+    let ids = list.as_deref().into_iter().flat_map(split_ids);
+    ids.map(str::to_owned).collect()
+}
+
 /// The IDs in a list such as `41,42_[1,3]`.
 pub fn split_ids(list: &str) -> impl Iterator<Item = &str> {
     let mut is_in_brackets = false;

@@ -203,7 +203,7 @@ fn filter(given: &mut ParsedArgs, presenter: &Presenter, reasons: bool) -> Resul
         None => States::unended(),
     };
 
-    let mut jobs = given.list("jobs");
+    let mut jobs = listing::job_ids(given.take("jobs"));
     let steps = given.list("steps");
     let jobs_of_steps = steps.iter().filter_map(|step| step.split('.').next());
     jobs.extend(

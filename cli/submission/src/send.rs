@@ -29,17 +29,6 @@ use super::{
 /// The first version of the rules that knows `JobSpec.task_files`.
 const TASK_FILES_RULES: u32 = 10;
 
-/// Submits one job, after uploading what it refers to.
-pub async fn send(
-    prepared: PreparedJob,
-    request_id: Option<String>,
-    grid: &client::Grid,
-    context: &Context,
-) -> Result<Job, Failure> {
-    let request = upload_job(prepared, request_id, grid, context).await?;
-    submit(request, grid, context).await
-}
-
 /// Uploads what a job refers to, and returns the request for [`submit`]. No job exists yet.
 pub async fn upload_job(
     mut prepared: PreparedJob,

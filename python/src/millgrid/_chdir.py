@@ -14,6 +14,8 @@ _CHECKPOINT = (
 )
 #: The words by which a worker tells a missing output from a failed upload, which has the same cause.
 _NO_MATCH = "no file matches"
+#: The end of a launcher that has taken over the job's `chdir`.
+_LAUNCHER_END = b' || exit\nexec "$@"\n'
 
 
 def outputs_warning(spec: jobs.JobSpec) -> str:
@@ -30,7 +32,7 @@ def advice(job: jobs.Job) -> str:
     """The hint, if a task that may have started elsewhere has failed for a missing output; else empty."""
     lacks_output = any(map(_lacks_output, job.failures))
     # A launcher changes the directory itself, so its spec has no `chdir`.
-    may_be_elsewhere = job.spec.chdir or b"\ncd " in job.spec.script
+    may_be_elsewhere = job.spec.chdir or job.spec.script.endswith(_LAUNCHER_END)
     return _OUTPUTS if lacks_output and may_be_elsewhere else ""
 
 

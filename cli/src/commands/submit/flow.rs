@@ -5,7 +5,6 @@ use std::path::Path;
 use cli_base::{
     connection::context::{self, Context},
     failure::Failure,
-    terminal::signals::Signals,
     view::{self, output::Format},
 };
 use proto::v1::Job;
@@ -34,7 +33,7 @@ pub async fn run(file: &Path, flow: Flow, args: &Args, context: &Context) -> Res
     let request_id = args.request_id.clone().or(flow.request_id);
     let request = send::upload_jobs(flow.jobs, flow.edges, request_id, &grid, context).await?;
 
-    let mut signals = Signals::new(&interrupt::SIGNALS)?;
+    let mut signals = interrupt::catch(!args.returns_at_once())?;
     let submit = send::submit_all(request, &grid, context);
     let submitted = match interrupt::answer(submit, &mut signals, context).await? {
         Answer::BeforeSignal(jobs) => jobs,

@@ -1,6 +1,6 @@
 //! Signals during a submit. The grid may have the job already, and only its answer names it.
 
-use std::{pin::pin, time::Duration};
+use std::{io, mem, pin::pin, ptr, time::Duration};
 
 use cli_base::{connection::context::Context, failure::Failure, terminal::signals::Signals};
 use tokio::time::timeout;
@@ -15,6 +15,24 @@ pub enum Answer<T> {
     BeforeSignal(T),
     /// The caller must name or cancel the jobs, and end.
     AfterSignal(T),
+}
+
+/// Catches [`SIGNALS`]. A command that doesn't wait for its job goes on ignoring Ctrl-C, as after a script's `&`.
+pub fn catch(waits: bool) -> io::Result<Signals> {
+    if !waits && is_ignored(libc::SIGINT) {
+        return Signals::new(&[libc::SIGTERM]);
+    }
+    Signals::new(&SIGNALS)
+}
+
+#[allow(unsafe_code)]
+fn is_ignored(signal: i32) -> bool {
+    // SAFETY: all zeros are a valid `sigaction`, and without a new action the call only fills in the current one.
+    unsafe {
+        let mut action: libc::sigaction = mem::zeroed();
+        libc::sigaction(signal, ptr::null(), &raw mut action);
+        action.sa_sigaction == libc::SIG_IGN
+    }
 }
 
 /// Waits for the answer to a submit, for a while even after a signal.

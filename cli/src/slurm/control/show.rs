@@ -168,7 +168,7 @@ struct Query<'a> {
 impl Query<'_> {
     async fn jobs(&self) -> Result<u8, Failure> {
         let filter = Filter {
-            selectors: listing::selectors(self.name.into_iter().flat_map(|list| list.split(',')))?,
+            selectors: listing::selectors(self.name.into_iter().flat_map(listing::split_ids))?,
             states: States::ALL,
             users: Vec::new(),
             names: Vec::new(),

@@ -237,10 +237,14 @@ impl Listing {
 
     /// Remarks on what tasks won't find, although the submitter may expect it.
     pub fn notes(&self) -> Vec<String> {
+        let is_intended = |entry: &Entry| {
+            let is_absolute = matches!(&entry.kind, Kind::Link { target } if target.is_absolute());
+            self.packing == Packing::InputWithLinks && is_absolute
+        };
         let outward = self
             .entries
             .iter()
-            .filter(|entry| entry.leads_outside())
+            .filter(|entry| entry.leads_outside() && !is_intended(entry))
             .map(|entry| &entry.path);
         let secrets = names(self.secrets.iter()).map(|names| {
             warning::SECRETS_LEFT_OUT.tag(format!("left out as secrets: {names}; use `--secret`, or add a line `!NAME` to `.millgridignore`"))

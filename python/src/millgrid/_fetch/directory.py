@@ -249,14 +249,18 @@ class Directory:
             meanwhile.suspend(lambda file: file.path not in own_paths)
             self._write(meanwhile)
 
+        spared = 0
         for job in current.jobs:
             job.retain_files(lambda file: file.path not in own_paths and self._is_there(file))
+            spared += sum(file.is_users() for file in job.files())
 
             # The user's files are neither deleted, nor named as those of another job.
             if deletes or not job.is_same_job(self._job):
                 job.retain_files(lambda file: not file.is_users())
         if deletes:
             self._delete_earlier(current, own)
+        if deletes and spared:
+            log(f"left {counted(spared, 'file')} of earlier fetches that you may have had before")
 
         job = current.take_entry(self._job)
         current.jobs = [other for other in current.jobs if other.files()]

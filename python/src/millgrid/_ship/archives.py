@@ -155,7 +155,7 @@ class Archives:
         if not source.is_dir():
             return entries
 
-        self._note_content(source, entries)
+        self._note_content(source, entries, keep_links=keep_links)
         # An executor sends the same directory with many jobs, and its files are read only once.
         if (key := _key_of(entries)) not in self._searched:
             self._note_credentials(source, entries)
@@ -164,13 +164,14 @@ class Archives:
             self._searched.add(key)
         return entries
 
-    def _note_content(self, directory: Path, entries: list[Entry]) -> None:
+    def _note_content(self, directory: Path, entries: list[Entry], *, keep_links: bool = False) -> None:
         """Warns if tasks won't find in a directory what its owner sees there."""
         if not entries:
             self._note(Kind.EMPTY_DIRECTORY.tag(f"`{directory}` has no files to send"))
 
         subject = f"links that lead out of `{directory}`"
-        if outward := [one.name for one in entries if stat.S_ISLNK(one.mode) and listing.leads_outside(one)]:
+        links = [one for one in entries if stat.S_ISLNK(one.mode) and listing.leads_outside(one)]
+        if outward := [one.name for one in links if not (keep_links and one.path.readlink().is_absolute())]:
             problem = f"{subject} are sent without their targets: {named_files(outward)}"
             self._note(Kind.OUTWARD_LINKS.tag(f"{problem}; if tasks need one, name its target in `inputs`"))
         if followed := [one.name for one in entries if _is_followed_link(one)]:

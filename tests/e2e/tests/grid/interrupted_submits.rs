@@ -47,8 +47,9 @@ fn an_interrupted_submit_names_its_jobs() {
 /// Signals `millgrid` once the job `id` exists, and holds the answer until it has reacted. Returns its standard error.
 fn interrupt(grid: &Grid, arguments: &str, signal: &str, id: u64) -> String {
     let (endpoint, answers) = relay_without_answers(grid);
-    let script =
-        format!("echo $$ > pid; MILLGRID_ENDPOINT={endpoint} exec millgrid {arguments} 2> said");
+    let script = format!(
+        "echo $$ > pid; MILLGRID_ENDPOINT={endpoint} exec env --default-signal millgrid {arguments} 2> said"
+    );
     let kill = format!(
         "kill -{signal} $(< pid); while kill -0 $(< pid) && ! grep -q answer said; do sleep 0.05; done"
     );

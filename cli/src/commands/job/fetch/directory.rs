@@ -210,8 +210,10 @@ impl<'a> Directory<'a> {
             self.write(&meanwhile)?;
         }
 
+        let mut spared = 0;
         for job in &mut record.jobs {
             job.retain_files(|file| !own_paths.contains(&file.path) && self.find(file).is_some());
+            spared += job.files().filter(|file| file.is_users()).count() as u64;
 
             // The user's files are neither deleted, nor named as those of another job.
             if deletes || !job.is_same_job(&self.job) {
@@ -220,6 +222,12 @@ impl<'a> Directory<'a> {
         }
         if deletes {
             remarks.extend(self.delete_earlier(&mut record, &own));
+        }
+        if deletes && spared > 0 {
+            let files = counted(spared, "file");
+            remarks.push(format!(
+                "left {files} of earlier fetches that you may have had before"
+            ));
         }
 
         let mut job = self.job.clone();

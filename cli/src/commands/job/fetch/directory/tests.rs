@@ -373,6 +373,11 @@ fn a_file_of_the_user_stays_the_users_although_a_result_equals_it() {
         let remarks = replacing.run(to.path());
         assert_eq!(files(to.path()), expected);
         assert!(!remarks.contains("also holds"), "{remarks}");
+        assert_eq!(
+            remarks.contains("left 1 file"),
+            names == ["new"],
+            "{remarks}"
+        );
     }
 }
 
