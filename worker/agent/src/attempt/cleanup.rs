@@ -422,6 +422,7 @@ fn empty(spool: &Path) -> io::Result<bool> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::layout::SCRIPT;
 
     #[test]
     fn a_directory_goes_whatever_is_in_it_and_an_empty_one_is_used_again() {

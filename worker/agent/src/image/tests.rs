@@ -1,18 +1,20 @@
 //! Hostile and ordinary layers, the store's bound, and a registry that hands out tokens.
 #![allow(clippy::unwrap_used)]
 
+use millgrid_http::download::Origin;
+use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use std::{
     fs,
     io::{BufRead, BufReader, Write},
     net::TcpListener,
     os::unix::fs::MetadataExt,
 };
-
-use millgrid_http::download::Origin;
-use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use tar::{EntryType, Header};
 
+use millgrid_http::download::Downloader;
+
 use super::*;
+use crate::config::images::Settings;
 use crate::config::images::audience::Requester;
 
 /// Entries are `FOLDER/`, `FILE=CONTENT`, `SYMBOLIC>TARGET`, `HARD~TARGET` and `DEVICE!`, all setuid and open to all.

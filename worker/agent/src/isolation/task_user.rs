@@ -419,8 +419,8 @@ mod tests {
         let place = root.path().join("a/b");
         fs::create_dir_all(&place).unwrap();
         fs::set_permissions(root.path(), Permissions::from_mode(0o700)).unwrap();
-        assert_eq!(closed_above(&place), Some(root.path()));
+        assert_eq!(files::closed_above(&place), Some(root.path()));
         fs::set_permissions(root.path(), Permissions::from_mode(0o711)).unwrap();
-        assert_eq!(closed_above(&place), None);
+        assert_eq!(files::closed_above(&place), None);
     }
 }

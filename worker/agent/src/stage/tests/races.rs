@@ -5,6 +5,7 @@ use std::{io::Read, thread, time::Instant};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::*;
+use crate::stage::{checkpoint::archive, output::select};
 
 /// Tries that must have succeeded, and as many that must have been refused, before an attack counts as withstood.
 const MIN_TRIES: usize = 100;
