@@ -1,7 +1,7 @@
 //! Hostile and ordinary layers, the store's bound, and a registry that hands out tokens.
 #![allow(clippy::unwrap_used)]
 
-use millgrid_http::download::Origin;
+use millgrid_http::download::{Downloader, Origin};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use std::{
     fs,
@@ -11,11 +11,8 @@ use std::{
 };
 use tar::{EntryType, Header};
 
-use millgrid_http::download::Downloader;
-
 use super::*;
-use crate::config::images::Settings;
-use crate::config::images::audience::Requester;
+use crate::config::images::{Settings, audience::Requester};
 
 /// Entries are `FOLDER/`, `FILE=CONTENT`, `SYMBOLIC>TARGET`, `HARD~TARGET` and `DEVICE!`, all setuid and open to all.
 fn archive(entries: &str) -> Vec<u8> {
