@@ -27,6 +27,7 @@
 //! - **11**: evictions that make room under a shared limit, and superseded results that stay readable for `job:` inputs.
 //!   Faults of workers' GPUs, and each attempt's use of its GPUs. Stall limits, the provenance of results, and dependencies
 //!   on any end but success. Exits that free a slot during the upload, and budget stops that no change of prices postpones.
+//! - **12**: workers that are paused for a job or unhealthy, descriptions that follow a restart, and cordons that outlast a session.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
@@ -35,7 +36,7 @@ use crate::{Outcome, Rejection, State, apply::Transition, limits};
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
-pub const NEWEST_RULES: u32 = 11;
+pub const NEWEST_RULES: u32 = 12;
 const _: () = assert!(
     proto::skew::NEWEST_FIELD_RULES <= NEWEST_RULES,
     "a field of spec.proto needs newer rules"
@@ -175,6 +176,14 @@ pub enum Feature {
     Stalls,
     /// A change of prices or budgets doesn't postpone the search for tasks that overrun a spent budget.
     TimelyBudgetStops,
+    /// A worker on which a job keeps failing is paused for that job.
+    FailureStreaks,
+    /// A worker reports what keeps it from working, and its pool replaces it.
+    WorkerHealth,
+    /// A resumed session takes its worker's current description.
+    CurrentDescriptions,
+    /// A cordon belongs to a worker's name, and outlasts its session.
+    LastingCordons,
 }
 
 impl Feature {
@@ -241,6 +250,10 @@ impl Feature {
             | Self::Stalls
             | Self::TimelyBudgetStops
             | Self::GpuUsage => 11,
+            Self::FailureStreaks
+            | Self::WorkerHealth
+            | Self::CurrentDescriptions
+            | Self::LastingCordons => 12,
         }
     }
 }
