@@ -16,6 +16,7 @@ jobs:
         # A job for each step of soak, since a runner's time and disk are limited.
         command:
           - soak --only e2e
+          - soak --only listed
           - soak --only python
           - soak --only batch
           - soak --only infrastructure

@@ -4,6 +4,7 @@ mod batch;
 mod build;
 mod cgroup2;
 pub mod compat;
+mod concurrency;
 mod deny;
 mod docs;
 mod e2e;
@@ -12,15 +13,18 @@ mod kubernetes;
 pub mod leftovers;
 mod libtest;
 mod lints;
+mod listed;
 mod pytest;
 mod python;
 mod release;
 pub mod ruff;
 mod schedule;
 pub mod simulation;
+mod soak_list;
 mod step_context;
 mod steps;
 mod tally;
+mod times;
 mod ui;
 mod units;
 mod workflows;
@@ -33,6 +37,7 @@ use self::{
     step_context::StepContext,
     steps::{QUICK, SOAK, STEPS, TestStep},
     tally::Tally,
+    times::StepTimes,
 };
 use crate::{estimate, package, process::Interrupt, workspace::Workspace};
 
@@ -113,6 +118,7 @@ pub fn day(workspace: &Workspace, interrupt: &Interrupt, options: Day) -> anyhow
         logs: &logs,
         filter: None,
         build: None,
+        times: &StepTimes::default(),
     };
     infrastructure::day(&context, options)
 }

@@ -167,6 +167,10 @@ impl TestProgram {
             .env_remove("RUST_TEST_NOCAPTURE")
             .arg("--show-output")
             .args(filter);
+        // With this variable, the libtest of stable Rust accepts the option that prints each test's time.
+        command
+            .env("RUSTC_BOOTSTRAP", "1")
+            .args(["-Zunstable-options", "--report-time"]);
         command
     }
 }
@@ -217,7 +221,7 @@ mod tests {
                 "[package]\nname = 'planted'\nedition = '2024'\n[lib]\ntest = false\n[workspace]",
             ),
             ("planted/src/lib.rs", "fn never_called() {}"),
-            ("planted/tests/outside.rs", ""),
+            ("planted/tests/outside.rs", "#[test] fn quick() {}"),
         ] {
             fs::write(crate::package::place(directory.path(), file)?, text)?;
         }
@@ -243,7 +247,8 @@ mod tests {
                 build.errors
             );
             let test = build.test("planted", "outside")?;
-            assert!(test.command(None).output()?.status.success());
+            let output = String::from_utf8(test.command(None).output()?.stdout)?;
+            assert!(output.contains("test quick ... ok <"), "{output}");
         }
         Ok(())
     }

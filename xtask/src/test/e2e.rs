@@ -2,7 +2,10 @@
 
 use std::{env, path::PathBuf, process::Command};
 
-use super::{StepContext, Tally, libtest, python};
+use super::{
+    StepContext, Tally, build::TestProgram, concurrency::Concurrency, libtest, python,
+    soak_list::Part,
+};
 use crate::{
     python::{Environment, Uv, newest_interpreter},
     tools,
@@ -25,7 +28,16 @@ const OTHER_STORES: CondaTool = ("stores", "seaweedfs=4.18 garage=2.2.0 rclone=1
 pub const POSTGRES: (&str, &str) = ("pg_ctlcluster", "postgresql");
 
 /// A grid is nine processes. More tests at once only slow each other down on two cores, until they time out.
-const MAX_CONCURRENT_TESTS: usize = 4;
+/// The limit keeps them within the ports of `tests/e2e/src/ports.rs`.
+const GRID_TESTS: Concurrency = Concurrency {
+    on_two_cores: 4,
+    max: 12,
+};
+/// Some of these tests load PyTorch or a JVM, so memory sets the limit.
+const SOAK_TESTS: Concurrency = Concurrency {
+    on_two_cores: 2,
+    max: 4,
+};
 
 /// Whether one of this module's steps runs the program.
 pub fn runs(target: &TestTarget) -> bool {
@@ -49,7 +61,12 @@ pub fn is_soak(target: &TestTarget) -> bool {
 
 /// Runs the tests that can share the machine.
 pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
-    context.build()?;
+    run_grid(context, Part::Unlisted)
+}
+
+/// Runs one part of the tests that can share the machine.
+pub fn run_grid(context: &StepContext, part: Part) -> anyhow::Result<Tally> {
+    let program = context.build()?.test(DIRECTORY, "grid")?;
     context.optional(crate::image::cached_base(
         context.workspace,
         context.interrupt,
@@ -66,27 +83,35 @@ pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
         context.optional(tools::unpack(workspace, "docker-registry", interrupt));
     }
 
-    let mut grid = command(context, "grid", MAX_CONCURRENT_TESTS, &[PIXI, MINIO])?;
+    let mut grid = command(context, program, GRID_TESTS.here(), &[PIXI, MINIO])?;
     grid.envs(context.optional(python_client(context)));
-    context.tests("e2e", &mut grid, libtest::read)
+    libtest::run(context, context.step, program, part, &mut grid)
 }
 
 /// Runs the tests that measure times.
 pub fn timed(context: &StepContext) -> anyhow::Result<Tally> {
-    let mut timed = command(context, "timed", 1, &[PIXI])?;
-    context.tests("timed", &mut timed, libtest::read)
+    run_timed(context, Part::Unlisted)
+}
+
+/// Runs one part of the tests that measure times.
+pub fn run_timed(context: &StepContext, part: Part) -> anyhow::Result<Tally> {
+    let program = context.build()?.test(DIRECTORY, "timed")?;
+    let mut timed = command(context, program, 1, &[PIXI])?;
+    libtest::run(context, "timed", program, part, &mut timed)
 }
 
 /// Runs the slow and heavy tests.
 pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
     container_image(context)?;
-    let mut soak = command(context, "soak", 2, &[PIXI, OTHER_STORES])?;
+    let program = context.build()?.test(DIRECTORY, "soak")?;
+    let mut soak = command(context, program, SOAK_TESTS.here(), &[PIXI, OTHER_STORES])?;
     soak.env(
         "MILLGRID_TEST_TOIL_PYTHON",
         Environment::locked(context.workspace, "toil", context.interrupt)?.python,
     );
     soak.envs(context.optional(python_client(context)));
-    context.tests("e2e", soak.envs(python::torch(context)), libtest::read)
+    soak.envs(python::torch(context));
+    libtest::run(context, "e2e", program, Part::Unlisted, &mut soak)
 }
 
 /// The variable that names a Python with the package of this checkout. Other steps reinstall theirs, so it is a separate one.
@@ -118,14 +143,11 @@ fn container_image(context: &StepContext) -> anyhow::Result<()> {
 
 fn command(
     context: &StepContext,
-    program: &str,
+    program: &TestProgram,
     threads: usize,
     conda_tools: &[CondaTool],
 ) -> anyhow::Result<Command> {
-    let mut command = context
-        .build()?
-        .test(DIRECTORY, program)?
-        .command(context.filter);
+    let mut command = program.command(None);
     let path = env::var_os("PATH").unwrap_or_default();
     // Without PyPI, the tests that need uv skip themselves.
     let uv = context.optional(uv(context));

@@ -6,7 +6,7 @@ use std::{
     process::{Command, ExitCode},
 };
 
-use super::{Day, StepContext, Tally, pytest, schedule::both};
+use super::{Day, StepContext, Tally, concurrency::Concurrency, pytest, schedule::both};
 use crate::{
     lock::Lock,
     process,
@@ -25,6 +25,16 @@ const TERRAFORM: &str = "--no-deps terraform=1.11.2 terraform-provider-aws=6.46.
 
 /// The root that stands for Amazon Linux, by the script `$1` from the Debian in `$2`.
 const BUILDER: &str = r#"unshare --mount --pid --kill-child bash "$1" "$2" >&2"#;
+
+/// The processes of pytest. Each runs Terraform's provider or emulated machines, so memory sets the limits.
+const PROCESSES: Concurrency = Concurrency {
+    on_two_cores: 3,
+    max: 6,
+};
+const SOAK_PROCESSES: Concurrency = Concurrency {
+    on_two_cores: 2,
+    max: 3,
+};
 
 /// Options of pytest. A test that hangs ends the run with the stacks of all threads. The tests with machines begin first,
 /// since they take longest.
@@ -46,7 +56,7 @@ pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
     pytest::run(
         context,
         &mut emulator(context)?,
-        &[OPTIONS, &["-n", "3"]].concat(),
+        &[OPTIONS, &["-n", &PROCESSES.here().to_string()]].concat(),
     )
 }
 
@@ -61,7 +71,11 @@ pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
     pytest::run(
         context,
         &mut python,
-        &[OPTIONS, &["-n", "2", "-m", "soak"]].concat(),
+        &[
+            OPTIONS,
+            &["-n", &SOAK_PROCESSES.here().to_string(), "-m", "soak"],
+        ]
+        .concat(),
     )
 }
 

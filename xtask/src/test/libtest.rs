@@ -1,9 +1,61 @@
-//! Reads the output of Rust's test programs.
+//! Runs Rust's test programs and reads their output.
 //!
 //! libtest can't skip a test at run time. A test that lacks a tool or a privilege prints a line that starts with `SKIPPED` and
 //! returns; `--show-output` makes that line visible here.
 
-use super::{Tally, step_context::Report};
+use std::process::Command;
+
+use super::{
+    StepContext, Tally,
+    build::TestProgram,
+    soak_list::{Part, SOAK_LIST, SoakList},
+    step_context::Report,
+    times::TestTime,
+};
+use crate::process;
+
+/// Runs one part of a program's tests with `command`, which must have no filter. `log` names the output's file.
+pub fn run(
+    context: &StepContext,
+    log: &str,
+    program: &TestProgram,
+    part: Part,
+    command: &mut Command,
+) -> anyhow::Result<Tally> {
+    let program_name = &program.target.name;
+    let soak_list = SoakList::read(context.workspace, &program.target)?;
+    let listing = process::output(program.command(None).arg("--list"), context.interrupt)?;
+    let mut tests = Vec::from_iter(
+        listing
+            .lines()
+            .filter_map(|line| line.strip_suffix(": test")),
+    );
+
+    let mut tally = Tally::EMPTY;
+    for test in soak_list.unknown(&tests) {
+        context.say(format!(
+            "`{program_name}` has no test `{test}`; correct its line in {SOAK_LIST}"
+        ));
+        tally += Tally::FAILED;
+    }
+
+    // A program without any test is still run, which reports it.
+    let has_tests = !tests.is_empty();
+    tests.retain(|test| context.selects(test) && soak_list.part_of(test) == part);
+    if has_tests && tests.is_empty() {
+        return Ok(tally);
+    }
+
+    command.arg("--exact").args(tests);
+    tally += context.tests(log, command, |output, has_succeeded| {
+        let mut report = read(output, has_succeeded);
+        for time in &mut report.times {
+            time.name = format!("{program_name} {}", time.name);
+        }
+        report
+    })?;
+    Ok(tally)
+}
 
 /// Where a line stands. `--show-output` prints the heading `successes:` twice: above the outputs, and above the names.
 enum Section {
@@ -45,8 +97,16 @@ pub fn read(output: &str, has_succeeded: bool) -> Report {
     Report {
         tally,
         skipped,
+        times: rest.lines().filter_map(read_time).collect(),
         rest,
     }
+}
+
+/// Reads a line such as `test NAME ... ok <1.250s>`.
+fn read_time(line: &str) -> Option<TestTime> {
+    let (name, outcome) = line.strip_prefix("test ")?.split_once(' ')?;
+    let (_, time) = outcome.strip_suffix('>')?.rsplit_once('<')?;
+    TestTime::parse(name, time)
 }
 
 /// Adds up what libtest prints at the end of each test program.
@@ -76,6 +136,18 @@ fn count(output: &str) -> Tally {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn passed_and_failed_tests_have_their_times() {
+        let output = "test a::b ... ok <1.250s>\ntest c ... ignored\ntest d ... FAILED <60.000s>\n";
+        let report = read(output, false);
+
+        let times = report
+            .times
+            .iter()
+            .map(|time| (time.name.as_str(), time.elapsed.as_millis()));
+        assert_eq!(Vec::from_iter(times), [("a::b", 1_250), ("d", 60_000)]);
+    }
 
     #[test]
     fn results_of_all_test_programs_are_added_up() {

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::{StepContext, Tally, step_context::Report};
+use super::{StepContext, Tally, step_context::Report, times::TestTime};
 
 /// Runs pytest with `python`, in its working directory, against the built programs.
 pub fn run(
@@ -18,7 +18,8 @@ pub fn run(
             "no:cacheprovider",
             "-rfEs",
             "--color=no",
-            "--durations=30",
+            "--durations=0",
+            "--durations-min=0",
         ])
         .args(arguments);
     python
@@ -62,16 +63,36 @@ fn read(output: &str, has_succeeded: bool) -> Report {
         .filter(|line| line.starts_with("SKIPPED"))
         .map(str::to_owned)
         .collect();
+    let rest = output.lines().filter(|line| read_time(line).is_none());
     Report {
         tally,
         skipped,
-        rest: output.to_owned(),
+        times: output.lines().filter_map(read_time).collect(),
+        rest: Vec::from_iter(rest).join("\n"),
     }
+}
+
+/// Reads a line such as `1.25s call     test_a.py::test_b`.
+fn read_time(line: &str) -> Option<TestTime> {
+    let (time, rest) = line.split_once(' ')?;
+    let name = ["setup ", "call ", "teardown "]
+        .into_iter()
+        .find_map(|phase| rest.strip_prefix(phase))?;
+    TestTime::parse(name.trim_start(), time)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_are_read_and_do_not_crowd_out_a_failure() {
+        let report = read("E  assert 0\n1.25s call     a.py::b[c d]\n", false);
+
+        assert_eq!(report.times[0].name, "a.py::b[c d]");
+        assert_eq!(report.times[0].elapsed.as_millis(), 1_250);
+        assert_eq!(report.rest, "E  assert 0");
+    }
 
     #[test]
     fn the_last_line_of_pytest_is_counted() {

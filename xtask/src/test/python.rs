@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::Context;
 
-use super::{StepContext, Tally, pytest};
+use super::{StepContext, Tally, concurrency::Concurrency, pytest};
 use crate::{
     process,
     python::{Environment, INTERPRETERS, Uv, find_interpreter},
@@ -20,8 +20,13 @@ const TORCH: &str = "python=3.12 'pytorch=2.13.0=cpu_generic*' pytorch-lightning
 /// Names a Python that has PyTorch.
 const TORCH_PYTHON: &str = "MILLGRID_TEST_TORCH_PYTHON";
 
-/// Options of pytest. The tests wait more than they work, and those of one file share a grid.
-const IN_PARALLEL: &[&str] = &["-n", "3", "--dist", "loadfile", "--max-worker-restart=0"];
+/// The tests wait more than they work. `python/tests/conftest.py` has ports for six processes.
+const PROCESSES: Concurrency = Concurrency {
+    on_two_cores: 3,
+    max: 6,
+};
+/// Options of pytest. The tests of one file share a grid.
+const IN_PARALLEL: &[&str] = &["--dist", "loadfile", "--max-worker-restart=0"];
 
 /// Runs mypy and pyright.
 pub fn types(context: &StepContext) -> anyhow::Result<Tally> {
@@ -39,7 +44,10 @@ pub fn types(context: &StepContext) -> anyhow::Result<Tally> {
 /// Runs the tests with the newest Python, and one call and one job with each of the others.
 pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
     let (environment, wheel) = install(context)?;
-    let mut total = pytest::run(context, &mut python(context, &environment), IN_PARALLEL)?;
+    let processes = PROCESSES.here().to_string();
+    let options = [IN_PARALLEL, &["-n", &processes]].concat();
+    let mut total = pytest::run(context, &mut python(context, &environment), &options)?;
+
     let mut version = environment.command([
         "-c",
         "import sys; print('python%d.%d' % sys.version_info[:2])",

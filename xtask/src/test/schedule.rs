@@ -1,6 +1,12 @@
 //! Runs steps in their lanes, so that those that compute use the time in which the others wait.
 
-use std::{fs, process::ExitCode, sync::Mutex, thread, time::Instant};
+use std::{
+    fs,
+    process::ExitCode,
+    sync::Mutex,
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::Context;
 
@@ -9,11 +15,17 @@ use super::{
     build::Build,
     seconds,
     steps::{Lane, TestStep},
+    times::StepTimes,
 };
 use crate::{process::Interrupt, python::NoPyPi, tools, workspace::Workspace};
 
 /// The nice value of the background lane.
 const LOWEST_PRIORITY: i32 = 19;
+
+/// The most tests whose times a step prints.
+const MAX_PRINTED_TIMES: usize = 10;
+/// Quicker tests are not worth printing.
+const SLOW_TEST: Duration = Duration::from_secs(1);
 
 /// The name and tally of each step that has run.
 type StepResults = Vec<(&'static str, Tally)>;
@@ -43,6 +55,7 @@ pub fn run(
         logs: &logs,
         filter,
         build: None,
+        times: &StepTimes::default(),
     };
     let results = build_and_run(&context, steps, &packages);
     interrupt.check()?;
@@ -113,6 +126,7 @@ fn run_lane(context: &StepContext, steps: &[&TestStep], lane: Lane) -> StepResul
 
         let step_context = StepContext {
             step: step.name,
+            times: &StepTimes::default(),
             ..*context
         };
         results.push((step.name, run_step(step, &step_context)));
@@ -178,8 +192,28 @@ fn run_step(step: &TestStep, context: &StepContext) -> Tally {
             Tally::FAILED
         }
     };
+    report_times(context);
     context.say(format!("{tally} in {}", seconds(start.elapsed())));
     tally
+}
+
+/// Writes the times of all tests beside the step's logs, and prints the slowest.
+fn report_times(context: &StepContext) {
+    let all = context.times.lines(Duration::ZERO);
+    let file = context.logs.join(format!("{}.times", context.step));
+    if let Err(error) = fs::write(&file, all.concat()) {
+        context.say(format!("can't write {}: {error}", file.display()));
+    }
+
+    let mut slowest = context.times.lines(SLOW_TEST);
+    slowest.truncate(MAX_PRINTED_TIMES);
+    if all.len() > 1 && !slowest.is_empty() {
+        context.say(format!(
+            "the slowest tests ({} has all):\n{}",
+            file.display(),
+            slowest.concat()
+        ));
+    }
 }
 
 /// Runs `first` on this thread and `second` on a new one.
@@ -190,8 +224,9 @@ pub fn both<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() -> B + 
     })
 }
 
-/// Checks all items, two at a time.
-pub fn two_at_a_time<T>(
+/// Checks all items, `threads` at a time.
+pub fn side_by_side<T>(
+    threads: usize,
     items: impl Iterator<Item = T> + Send,
     check: impl Fn(T) -> anyhow::Result<Tally> + Sync,
 ) -> anyhow::Result<Tally> {
@@ -202,6 +237,12 @@ pub fn two_at_a_time<T>(
             .map(&check)
             .sum::<anyhow::Result<Tally>>()
     };
-    let (first, second) = both(work, work);
-    Ok(first? + second?)
+
+    thread::scope(|scope| {
+        let running = Vec::from_iter((0..threads).map(|_| scope.spawn(work)));
+        running
+            .into_iter()
+            .map(|thread| thread.join().expect("steps don't panic"))
+            .sum()
+    })
 }

@@ -1,10 +1,10 @@
 //! The simulation: seeds with faults, and the bugs that are planted to show that it finds bugs.
 
-use std::{fs, process::Command};
+use std::{fs, process::Command, time::Instant};
 
 use anyhow::{Context, ensure};
 
-use super::{StepContext, Tally, schedule::two_at_a_time};
+use super::{StepContext, Tally, concurrency::Concurrency, schedule::side_by_side};
 use crate::{
     process::{self, Interrupt},
     workspace::Workspace,
@@ -64,6 +64,12 @@ const SCENARIOS: [(&str, [&str; 2], [&str; 2]); 6] = [
     ("staged", ["--seeds", "1"], ["--seeds", "50"]),
     ("wrong-clock", ["--seeds", "1"], ["--seeds", "10"]),
 ];
+
+/// A simulator keeps one core busy.
+const SIMULATORS: Concurrency = Concurrency {
+    on_two_cores: 2,
+    max: 16,
+};
 
 /// The built simulator.
 pub struct Simulator<'a> {
@@ -144,10 +150,15 @@ pub(super) fn run(context: &StepContext) -> anyhow::Result<Tally> {
     tally += check(context, "a later seed", |simulator| {
         holds(simulator, &["--seed", "118"])
     });
-    tally += two_at_a_time(SCENARIOS.into_iter(), |(name, length, _)| {
-        Ok(play(context, name, length))
-    })?;
-    Ok(tally + two_at_a_time(PLANTS_IN_CI.into_iter(), |plant| Ok(find(context, plant)))?)
+    tally += side_by_side(
+        SIMULATORS.here(),
+        SCENARIOS.into_iter(),
+        |(name, length, _)| Ok(play(context, name, length)),
+    )?;
+    Ok(tally
+        + side_by_side(SIMULATORS.here(), PLANTS_IN_CI.into_iter(), |plant| {
+            Ok(find(context, plant))
+        })?)
 }
 
 /// Plays the scenarios at full length, and checks that every planted bug is found: a simulator that misses one proves nothing.
@@ -157,11 +168,15 @@ pub(super) fn soak(context: &StepContext) -> anyhow::Result<Tally> {
         interrupt: context.interrupt,
     }
     .plants()?;
-    let tally = two_at_a_time(plants.iter(), |plant| Ok(find(context, plant)))?;
+    let tally = side_by_side(SIMULATORS.here(), plants.iter(), |plant| {
+        Ok(find(context, plant))
+    })?;
     Ok(tally
-        + two_at_a_time(SCENARIOS.into_iter(), |(name, _, length)| {
-            Ok(play(context, name, length))
-        })?)
+        + side_by_side(
+            SIMULATORS.here(),
+            SCENARIOS.into_iter(),
+            |(name, _, length)| Ok(play(context, name, length)),
+        )?)
 }
 
 fn play(context: &StepContext, name: &str, [flag, count]: [&str; 2]) -> Tally {
@@ -188,6 +203,8 @@ fn check(
     if !context.selects(name) {
         return Tally::EMPTY;
     }
+
+    let start = Instant::now();
     let (tally, text) = match run(&Simulator {
         workspace: context.workspace,
         interrupt: context.interrupt,
@@ -195,6 +212,7 @@ fn check(
         Ok(result) => (Tally::PASSED, result),
         Err(error) => (Tally::FAILED, format!("FAILED: {error:#}")),
     };
+    context.times.add(name, start.elapsed());
     context.say(format!("{name}: {text}"));
     tally
 }

@@ -6,12 +6,17 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use anyhow::Context;
 
-use super::{Tally, build::Build, leftovers};
+use super::{
+    Tally,
+    build::Build,
+    leftovers,
+    times::{StepTimes, TestTime},
+};
 use crate::{
     process::{self, Ended, Interrupt},
     workspace::Workspace,
@@ -38,6 +43,8 @@ pub struct StepContext<'a> {
     pub filter: Option<&'a str>,
     /// The finished build; `None` for the steps that run beside it.
     pub build: Option<&'a Build>,
+    /// The times of the step's tests so far.
+    pub times: &'a StepTimes,
 }
 
 /// The results of a test runner, such as pytest.
@@ -46,6 +53,8 @@ pub struct Report {
     pub tally: Tally,
     /// The reasons for the skipped tests.
     pub skipped: Vec<String>,
+    /// The times of the tests.
+    pub times: Vec<TestTime>,
     /// The output to print if the run failed.
     pub rest: String,
 }
@@ -101,6 +110,7 @@ impl StepContext<'_> {
 
     /// One check: the command's exit code.
     pub fn check(&self, name: &str, command: &mut Command) -> anyhow::Result<Tally> {
+        let start = Instant::now();
         self.tests(name, command, |output, has_succeeded| {
             let tally = if has_succeeded {
                 Tally::PASSED
@@ -110,6 +120,10 @@ impl StepContext<'_> {
             Report {
                 tally,
                 skipped: Vec::new(),
+                times: vec![TestTime {
+                    name: name.to_owned(),
+                    elapsed: start.elapsed(),
+                }],
                 rest: output.to_owned(),
             }
         })
@@ -143,8 +157,12 @@ impl StepContext<'_> {
         let Report {
             mut tally,
             skipped,
+            times,
             rest,
         } = read(&output, ended == Ended::Success);
+        for time in times {
+            self.times.add(&time.name, time.elapsed);
+        }
         skipped.iter().for_each(|reason| self.say(reason));
         if tally == Tally::EMPTY && self.filter.is_none() {
             self.say(format!("`{name}` ran no test"));
@@ -170,7 +188,7 @@ impl StepContext<'_> {
 
     /// Prints the end of a failed command's output.
     pub fn show(&self, name: &str, ended: Ended, output: &str) {
-        let has_passed = |line: &&str| line.starts_with("test ") && line.ends_with("... ok");
+        let has_passed = |line: &&str| line.starts_with("test ") && line.contains(" ... ok");
         let lines: Vec<&str> = output.lines().filter(|line| !has_passed(line)).collect();
         let end = lines[lines.len().saturating_sub(MAX_LINES)..].join("\n| ");
         let how = if ended == Ended::TimeLimit {
@@ -235,6 +253,7 @@ mod tests {
                 logs,
                 filter,
                 build: None,
+                times: &StepTimes::default(),
             };
             let tally = context.tests(
                 "script",

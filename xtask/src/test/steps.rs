@@ -2,7 +2,7 @@
 
 use super::{
     StepContext, Tally, batch, build::Programs, cgroup2, compat, deny, docs, e2e, infrastructure,
-    kubernetes, lints, python, release, ruff, simulation, ui, units, workflows,
+    kubernetes, lints, listed, python, release, ruff, simulation, soak_list, ui, units, workflows,
 };
 use crate::workspace::{BINARIES, TestTarget};
 
@@ -53,6 +53,11 @@ const IP: (&str, &str) = ("ip", "iproute2");
 const NPM: (&str, &str) = ("npm", "npm");
 const PODMAN: (&str, &str) = ("podman", "podman");
 const RUNC: (&str, &str) = ("runc", "runc");
+const CURL: (&str, &str) = ("curl", "curl");
+const TMUX: (&str, &str) = ("tmux", "tmux");
+const OPENSSL: (&str, &str) = ("openssl", "openssl");
+const LVM: (&str, &str) = ("lvm", "lvm2");
+const XFS: (&str, &str) = ("mkfs.xfs", "xfsprogs");
 
 /// The steps of one lane run in the order of their list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,20 +104,11 @@ pub const STEPS: &[TestStep] = &[
         .needs(infrastructure::PACKAGES),
     tests("python", Lane::SecondForeground, python::run)
         .with_programs(GRID)
-        .needs(&[("git", "git"), ("tmux", "tmux"), ("curl", "curl")]),
+        .needs(&[("git", "git"), TMUX, CURL]),
     tests("e2e", Lane::SecondForeground, e2e::run)
         .with_programs(GRID)
         .with_tests(e2e::is_grid)
-        .needs(&[
-            IP,
-            NPM,
-            PODMAN,
-            RUNC,
-            e2e::POSTGRES,
-            ("tmux", "tmux"),
-            ("curl", "curl"),
-            ("openssl", "openssl"),
-        ]),
+        .needs(&[IP, NPM, PODMAN, RUNC, e2e::POSTGRES, TMUX, CURL, OPENSSL]),
     // It reads the Python package's generated modules, which a test of `python` writes again.
     checks("compat", Lane::SecondForeground, compat::run).with_programs(RELEASE),
     tests("ui", Lane::SecondForeground, ui::run)
@@ -121,7 +117,7 @@ pub const STEPS: &[TestStep] = &[
     tests("integration", Lane::SecondForeground, units::integration)
         .with_programs(GRID)
         .with_tests(units::starts_processes)
-        .needs(&[IP, NPM, ("lvm", "lvm2"), ("mkfs.xfs", "xfsprogs")]),
+        .needs(&[IP, NPM, LVM, XFS]),
     tests("docs", Lane::Background, docs::run)
         .with_programs(GRID)
         .needs(&[("node", "nodejs")]),
@@ -159,11 +155,11 @@ pub const SOAK: &[TestStep] = &[
             ("mpicc", "libopenmpi-dev"),
             ("jlink", "default-jdk-headless"),
             ("ssh", "openssh-client"),
-            ("curl", "curl"),
+            CURL,
         ]),
     tests("python", Lane::Foreground, python::soak)
         .with_programs(RELEASE)
-        .needs(&[("git", "git")]),
+        .needs(&[("git", "git"), TMUX, CURL]),
     tests("batch", Lane::Foreground, batch::soak).with_programs(GRID),
     tests("infrastructure", Lane::Foreground, infrastructure::soak)
         .with_programs(RELEASE)
@@ -177,6 +173,22 @@ pub const SOAK: &[TestStep] = &[
         .needs(&[IP]),
     tests("simulation", Lane::Background, simulation::soak).with_programs(SIMULATOR),
     tests("doc", Lane::Background, lints::doc),
+    // The list may name tests that measure times.
+    tests("listed", Lane::Alone, listed::run)
+        .with_programs(GRID)
+        .with_tests(soak_list::can_list)
+        .needs(&[
+            IP,
+            NPM,
+            PODMAN,
+            RUNC,
+            e2e::POSTGRES,
+            TMUX,
+            CURL,
+            OPENSSL,
+            LVM,
+            XFS,
+        ]),
 ];
 
 const fn checks(

@@ -1,11 +1,11 @@
 //! The dashboard's page: lints, types, its committed build, and tests in Chromium against a real grid.
 
-use std::{collections::BTreeMap, ffi::OsString, fs, path::Path};
+use std::{collections::BTreeMap, ffi::OsString, fs, path::Path, time::Duration};
 
 use anyhow::Context;
 use serde_json::Value;
 
-use super::{StepContext, Tally, step_context::Report};
+use super::{StepContext, Tally, step_context::Report, times::TestTime};
 use crate::{
     process, tools,
     ui::{self, npm},
@@ -52,9 +52,24 @@ pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
         Report {
             tally,
             skipped: Vec::new(),
+            times: read_times(&report),
             rest: output.to_owned(),
         }
     })
+}
+
+/// The times in Playwright's report, or in one of its nested suites.
+fn read_times(suite: &Value) -> Vec<TestTime> {
+    let list = |key: &str| suite[key].as_array().into_iter().flatten();
+    let read_time = |spec: &Value| {
+        Some(TestTime {
+            name: spec["title"].as_str()?.to_owned(),
+            elapsed: Duration::from_millis(spec["tests"][0]["results"][0]["duration"].as_u64()?),
+        })
+    };
+
+    let nested = list("suites").flat_map(read_times);
+    list("specs").filter_map(read_time).chain(nested).collect()
 }
 
 /// Checks the page's committed build, its types and its lints.
