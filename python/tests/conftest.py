@@ -9,10 +9,12 @@ import pytest
 
 import millgrid
 
+#: The number of this process of pytest-xdist (`gw0`, `gw1`, ...).
+PROCESS = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
 #: The first port to try; grids find others by themselves where these are taken.
 #: A grid takes a few ports from its first one, and from that plus 100, 1000, 2000 and 3000. Tests add up to 200, so
-#: three processes of pytest-xdist (`gw0`, `gw1`, `gw2`) fit side by side.
-PORTS = int(os.environ.get("MILLGRID_TEST_PORTS", "23100")) + 330 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
+#: three processes fit into 4000 ports, and six below the ephemeral ones.
+PORTS = int(os.environ.get("MILLGRID_TEST_PORTS", "23100")) + 4000 * (PROCESS // 3) + 330 * (PROCESS % 3)
 
 
 @pytest.fixture(scope="session")
