@@ -45,7 +45,7 @@ pub trait CommandLine {
         self.folder().join("work")
     }
 
-    /// The path of a file in the `work` folder. Tests that share a grid must choose distinct names.
+    /// The path of a file in the `work` folder.
     fn file(&self, name: &str) -> PathBuf {
         self.work().join(name)
     }

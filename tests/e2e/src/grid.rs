@@ -1,13 +1,16 @@
 //! A grid of one test, or of several that don't disturb each other.
 
+mod shared;
+
 use std::{
+    env,
     ffi::OsStr,
     fs,
     ops::Deref,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::Mutex,
     thread,
     time::Duration,
 };
@@ -26,9 +29,6 @@ use crate::{
 
 /// The timeout of `down`, with room for a busy machine; the promise is 3 s and is tested where nothing else runs.
 const DOWN: Duration = Duration::from_secs(30);
-
-/// The grid that several tests use at a time; it ends with the last of them.
-static SHARED: Mutex<Weak<Grid>> = Mutex::new(Weak::new());
 
 /// The options for starting a grid.
 #[derive(Debug, Clone)]
@@ -62,34 +62,40 @@ impl Default for Options {
 
 /// A running grid, a folder for files, and the way to call `millgrid`.
 pub struct Grid {
-    folder: Option<TempDir>,
+    folder: TempDir,
     state: PathBuf,
     options: Options,
     environment: Mutex<Environment>,
+    ownership: Ownership,
+}
+
+/// Who stops a grid's processes.
+enum Ownership {
+    /// This value, when it is dropped.
+    Own,
+    /// The module [`shared`], which has the grid at this index.
+    Shared { index: usize },
 }
 
 /// One test's handle on a grid. When it is dropped, the replicas must be equal.
 pub struct Test {
-    grid: Arc<Grid>,
+    grid: Grid,
 }
 
 impl Grid {
-    /// A grid for tests that only submit work: two workers of two cpus.
+    /// A grid for tests that only submit work: two workers of two cpus. It has the jobs of earlier tests, but not their files.
     #[track_caller]
     pub fn shared() -> Test {
-        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-        let grid = shared
-            .upgrade()
-            .unwrap_or_else(|| Arc::new(Self::new(Options::default())));
-        *shared = Arc::downgrade(&grid);
-        Test { grid }
+        Test {
+            grid: shared::join(),
+        }
     }
 
     /// A grid of the test's own.
     #[track_caller]
     pub fn start(options: Options) -> Test {
         Test {
-            grid: Arc::new(Self::new(options)),
+            grid: Self::new(options),
         }
     }
 
@@ -107,19 +113,17 @@ impl Grid {
 
     #[track_caller]
     fn new(options: Options) -> Self {
-        let folder = tempfile::Builder::new().prefix("grid-").tempdir().unwrap();
-        for name in ["home", "work"] {
-            fs::create_dir(folder.path().join(name)).unwrap();
-        }
+        let folder = create_folder(&env::temp_dir());
         let state = match options.default_state {
             true => folder.path().join("home/.local/state/millgrid/dev"),
             false => folder.path().join("state"),
         };
         let grid = Self {
-            folder: Some(folder),
+            folder,
             state,
             options,
             environment: Mutex::default(),
+            ownership: Ownership::Own,
         };
         let workers = grid.options.workers.to_string();
         let cpus = grid.options.cpus.to_string();
@@ -371,7 +375,8 @@ impl Grid {
         fs::read_to_string(self.object(key)).ok()
     }
 
-    fn show_logs(&self) {
+    /// Prints the ends of the logs, and keeps the files if `E2E_KEEP` is set.
+    fn report_failure(&mut self) {
         for path in files_below(&self.state) {
             let name = path.strip_prefix(&self.state).unwrap().to_string_lossy();
             // Segments of the write-ahead log are binary.
@@ -382,6 +387,11 @@ impl Grid {
             {
                 show_end(&path, 15);
             }
+        }
+
+        if env::var_os("E2E_KEEP").is_some() {
+            self.folder.disable_cleanup(true);
+            eprintln!("kept: {}", self.folder().display());
         }
     }
 }
@@ -397,30 +407,21 @@ impl CommandLine for Grid {
     }
 
     fn folder(&self) -> &Path {
-        self.folder
-            .as_ref()
-            .expect("it goes only with the grid")
-            .path()
+        self.folder.path()
     }
 }
 
 impl Drop for Grid {
     fn drop(&mut self) {
+        if let Ownership::Shared { index } = self.ownership {
+            return shared::leave(index);
+        }
+
         let output = self.dev("down", &[]);
         let left = processes::processes_of(&self.state);
         let fine = output.code == 0 && output.elapsed < DOWN && left.is_empty();
         if thread::panicking() || !fine {
-            self.show_logs();
-            if std::env::var_os("E2E_KEEP").is_some() {
-                eprintln!(
-                    "kept: {}",
-                    self.folder
-                        .take()
-                        .expect("it goes only here")
-                        .keep()
-                        .display()
-                );
-            }
+            self.report_failure();
         }
         if !thread::panicking() {
             assert!(
@@ -449,6 +450,15 @@ impl Drop for Test {
             self.grid.check_replicas();
         }
     }
+}
+
+/// Creates a directory with an empty home and working directory.
+fn create_folder(parent: &Path) -> TempDir {
+    let folder = TempDir::with_prefix_in("grid-", parent).unwrap();
+    for name in ["home", "work"] {
+        fs::create_dir(folder.path().join(name)).unwrap();
+    }
+    folder
 }
 
 fn files_below(folder: &Path) -> Vec<PathBuf> {

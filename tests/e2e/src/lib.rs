@@ -2,7 +2,8 @@
 //!
 //! A test takes [`Grid::shared`] when it only submits work, and [`Grid::start`] when it breaks something.
 //! One that measures goes into `tests/timed/`. However the test ends, the grid's replicas are compared and every
-//! process of it is gone afterwards. A [`Cluster`] is set up without `millgrid dev`; [`CommandLine`] drives both kinds.
+//! process of it is gone afterwards; those of a shared grid, when the program exits.
+//! A [`Cluster`] is set up without `millgrid dev`; [`CommandLine`] drives both kinds.
 
 #![allow(clippy::unwrap_used)]
 

@@ -81,6 +81,7 @@ mod sandbox;
 mod schedules;
 mod screens;
 mod scripts;
+mod shared_grid;
 mod sharing;
 mod shipping;
 mod slurm;
