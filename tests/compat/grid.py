@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -121,6 +121,7 @@ fetch last --failed --to failed
 submit --name source --cpus 0.1 --ship project --out out -- sh -c 'echo $FIX > out'
 submit --name reader --after source --cpus 0.1 --in job:source/out --out copy -- cp out copy
 wait reader
+show last.0
 retry source --env FIX=1 --fetch retried
 show source
 show reader
@@ -128,6 +129,20 @@ explain reader
 retry --dependents=all source --env FIX=2 --wait
 submit --name rows --reuse=row --cpus 0.1 --sweep n=0..1 --out out -- touch out
 wait rows
+submit --name gpu --cpus 0.1 --gpus 1 --constraint pool=local -- sleep 20
+submit --name slow --cpus 0.1 --array 0-3 --stall 1h -- sh -c 'millgrid progress 1/2; sleep $(({index}/3))h'
+submit --name saver --cpus 0.1 --checkpoint saved -- sh -c 'touch saved/step; exit 1'
+wait saver --any-outcome
+fetch saver --checkpoint --to checkpoint
+retry saver --discard-checkpoint
+job outputs reader
+fetch reader --strict --to read
+doctor --s3 s3://dev/doctor/
+wait gpu
+show gpu --tasks --attempts
+show slow
+explain slow
+cancel slow
 """
 #: The command that registers a job definition. No task runs in its image.
 REGISTER_ETL = [
@@ -140,6 +155,10 @@ REGISTER_ETL = [
 #: Commands that print one document, and then run until they are stopped.
 ENDLESS = ("task forward", "batch serve")
 FAILING = {"wait 2", "show 999"}
+#: Commands that are repeated until they print these fields.
+AWAITED = {"show slow": ["stragglers", "job_percent"], "explain slow": ["stragglers"]}
+#: The directory of the scripted `nvidia-smi`.
+GPUS = Path(__file__).resolve().parents[1] / "e2e/gpus"
 #: Objects whose keys are data, not field names.
 MAPS = {"labels", "env"}
 TIMEOUT = 120
@@ -149,6 +168,9 @@ def json_and_metrics(millgrid: Path) -> Iterator[str]:
     """Starts a grid, and yields the JSON fields of `COMMANDS` and the coordinators' metrics."""
     with tempfile.TemporaryDirectory(prefix="millgrid-compat-") as home:
         variables = environment(home)
+        cards = Path(home, "cards")
+        cards.write_text("1A 50 100 0\n")
+        variables.update(PATH=f"{GPUS}:{millgrid.parent}:{variables['PATH']}", CARDS=str(cards))
 
         def run(command: str, check: bool = True) -> str:
             words = [str(millgrid), *shlex.split(command)]
@@ -171,6 +193,8 @@ def json_and_metrics(millgrid: Path) -> Iterator[str]:
                 head, separator, tail = command.partition(" -- ")
                 if command.startswith(ENDLESS):
                     output = _first_document([str(millgrid), *shlex.split(command), "-o", "json"], variables)
+                elif command in AWAITED:
+                    output = _awaited_document(run, command)
                 else:
                     output = run(f"{head} -o json{separator}{tail}", check=command not in FAILING)
                 # Some commands only prepare the grid, and print plain text.
@@ -206,6 +230,17 @@ def _first_document(words: list[str], variables: dict[str, str]) -> str:
                     return document
         time.sleep(0.1)
     raise TimeoutError(f"`{shlex.join(words)}` printed no document")
+
+
+def _awaited_document(run: Callable[[str], str], command: str) -> str:
+    """Repeats a command until its document has the fields in `AWAITED`."""
+    deadline = time.monotonic() + TIMEOUT
+    while time.monotonic() < deadline:
+        document = run(f"{command} -o json")
+        if all(f'"{field}"' in document for field in AWAITED[command]):
+            return document
+        time.sleep(0.5)
+    raise TimeoutError(f"`millgrid {command}` didn't print {AWAITED[command]}")
 
 
 def _fields(scope: str, value: Any) -> Iterator[str]:
