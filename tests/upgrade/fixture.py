@@ -1,8 +1,8 @@
 """Writes a stored fixture: a coordinator's data directory as a release leaves it, and what it must contain.
 
 Usage: fixture.py PROGRAMS FILE. `cargo xtask upgrade-test COMMIT --fixture` runs it with the programs of that release.
-FILE is named `COMMIT.tar.gz`. It holds `data/`, `expected.json`, those of `STORED` that the release has written, and
-from rules version 10 on `fetched/`. `tests/e2e/tests/grid/releases.rs` reads it.
+FILE is named `COMMIT.tar.gz`. It holds `data/`, `expected.json`, those of `STORED` that the release has written,
+`fetched/` from rules version 10 on, and `environments/` from 11 on. `tests/e2e/tests/grid/releases.rs` reads it.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Any
 from fixture_features import Features
 from fixture_rules_9 import Rules9
 from fixture_rules_10 import FETCHED, Rules10, check_stored
+from fixture_rules_11 import ENVIRONMENTS, Rules11
 from grid import Grid, expect, until
 
 WORKER = "former-worker"
@@ -34,8 +35,8 @@ KINDS = [
 ]
 #: Commands whose JSON output must survive the upgrade, besides those about each finished job.
 LISTINGS = [["queue", "show", "nightly"], ["license", "ls"]]
-#: The directories of the grid's prefix on S3 that are kept: archives from rules version 8 on, the others from 9 on.
-STORED = ["archives", "results", "failed"]
+#: The directories of the grid's prefix on S3 that are kept. The manifests hold the provenance of results.
+STORED = ["archives", "results", "failed", "manifests"]
 
 
 def fill(grid: Grid) -> dict[str, Any]:
@@ -54,9 +55,13 @@ def fill(grid: Grid) -> dict[str, Any]:
     # The history, the snapshot and the log each have a format of their own.
     features = Features(grid) if "schedule" in verbs else None
     rules_9 = Rules9(grid) if "budget" in verbs else None
-    rules_10 = Rules10(grid) if grid.json("cluster", "history")["rules_version"] >= 10 else None
+    rules_version = grid.json("cluster", "history")["rules_version"]
+    rules_10 = Rules10(grid, rules_version) if rules_version >= 10 else None
+    rules_11 = Rules11(grid) if rules_version >= 11 else None
     if features:
         features.add_finished("history")
+    if rules_11:
+        rules_11.add("history")
     if rules_9:
         rules_9.add("history")
     if rules_10:
@@ -80,6 +85,8 @@ def fill(grid: Grid) -> dict[str, Any]:
     if features:
         features.add_finished("snapshot")
         features.add_held("snapshot")
+    if rules_11:
+        rules_11.add("snapshot")
     if rules_9:
         rules_9.add("snapshot")
     if rules_10:
@@ -97,6 +104,8 @@ def fill(grid: Grid) -> dict[str, Any]:
         features.add_finished("log")
         features.add_held("log")
     last_snapshots = set(snapshots.iterdir())
+    if rules_11:
+        rules_11.add("log")
     if rules_9:
         rules_9.add("log")
     if rules_10:
@@ -110,6 +119,7 @@ def fill(grid: Grid) -> dict[str, Any]:
     commands += features.commands if features else []
     commands += rules_9.commands if rules_9 else []
     commands += rules_10.commands if rules_10 else []
+    commands += rules_11.commands if rules_11 else []
     runs = [*zip(queued, outputs, strict=True), (held, outputs[0]), (dependent, outputs[1]), (retried, outputs[0])]
     return {
         "rules_version": grid.json("cluster", "history")["rules_version"],
@@ -123,6 +133,7 @@ def fill(grid: Grid) -> dict[str, Any]:
         "schedules": features.schedules if features else [],
         **(rules_9.expected() if rules_9 else {}),
         **(rules_10.expected() if rules_10 else {}),
+        **(rules_11.expected() if rules_11 else {}),
     }
 
 
@@ -165,7 +176,7 @@ def main(programs: Path, target: Path) -> None:
     # The reserve is empty space, which a coordinator allocates again.
     (root / "c1/reserve").unlink(missing_ok=True)
 
-    members = {"data": root / "c1", "expected.json": root / "expected.json", FETCHED: root / FETCHED}
+    members = {"data": root / "c1"} | {name: root / name for name in ("expected.json", FETCHED, ENVIRONMENTS)}
     members |= {name: root / "s3/dev" / grid.prefix / name for name in STORED}
     members = {name: path for name, path in members.items() if path.exists()}
     for file in (file for path in members.values() for file in (path, *path.rglob("*")) if file.is_file()):

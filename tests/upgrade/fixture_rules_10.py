@@ -5,6 +5,8 @@
 | Superseded results and fetched directories | yes     | yes      | yes |
 | Overrun budgets, with their blocked jobs   |         | yes      | yes |
 | Parked tasks and trailing uploads          |         | yes      | yes |
+
+Only version 10 parks tasks. Later ones leave them queued, and free the slot of a task that uploads.
 """
 
 from __future__ import annotations
@@ -38,15 +40,14 @@ until test -e "$GATE/open" || test -e "$GATE/open-{job}.{index}"; do sleep 0.2; 
 echo "task {index} of job {job}" > staged"""
 #: The tasks of a staged job. Some must stay queued, or none is parked.
 STAGED_TASKS = 8
-#: The states in which a staged job's tasks are stored: one uploads, one runs in its slot, and one is parked.
-STAGED_STATES = ["running", "running", "leased", *["queued"] * (STAGED_TASKS - 3)]
 
 
 class Rules10:
     """Adds the features to a grid that has those of `Rules9`, and collects what a later release must make of them."""
 
-    def __init__(self, grid: Grid) -> None:
+    def __init__(self, grid: Grid, rules_version: int) -> None:
         self.grid = grid
+        self._parks_tasks = rules_version == 10
         #: Commands whose JSON output must survive the upgrade.
         self.commands: list[list[str]] = []
         self._superseded: list[dict[str, Any]] = []
@@ -84,7 +85,8 @@ class Rules10:
             job = staged["job"]
             expect(f"the tasks of job {job} that have started", self._started(job), [0, 1])
             expect(f"whether task {job}.0 still uploads", self._relay.is_holding(job), True)
-            expect(f"whether task {job}.2 is prepared", self._is_prepared(staged["worker"], job, index=2), True)
+            if self._parks_tasks:
+                expect(f"whether task {job}.2 is prepared", self._is_prepared(staged["worker"], job, index=2), True)
 
         grid = self.grid
         prefix = f"dev/{grid.prefix}/results"
@@ -140,7 +142,10 @@ class Rules10:
         self._overruns.append({"budget": queue, "jobs": [driver, child]})
 
     def _park(self, name: str) -> None:
-        """Leaves an array in `STAGED_STATES`, on a worker that has one slot and is too small for all other jobs."""
+        """Leaves an array of which one task uploads, one runs in its slot, and one may be parked.
+
+        Its worker has one slot, and is too small for all other jobs.
+        """
         grid = self.grid
         worker = queue = f"{name}-staged"
         grid.run("queue", "create", queue)
@@ -151,12 +156,15 @@ class Rules10:
         options += ["--constraint", f"staged_{name}=on", "--secret", "GATE=file:gate"]
         job = grid.submit(*options, "--", "sh", "-c", STAGED_SCRIPT)
         until("the first task runs", lambda: tasks_of(grid, job)[0]["state"] == "running")
-        until("the second task is prepared", lambda: self._is_prepared(worker, job, index=1))
+        if self._parks_tasks:
+            until("the second task is prepared", lambda: self._is_prepared(worker, job, index=1))
 
         (self._gate / f"open-{job}.0").touch()
         until("an upload trails", lambda: self._relay.is_holding(job) and self._started(job) == [0, 1])
-        until("a task is parked", lambda: [task["state"] for task in tasks_of(grid, job)] == STAGED_STATES)
-        until("the parked task is prepared", lambda: self._is_prepared(worker, job, index=2))
+        states = ["running", "running", "leased" if self._parks_tasks else "queued", *["queued"] * (STAGED_TASKS - 3)]
+        until(f"the tasks are {states}", lambda: [task["state"] for task in tasks_of(grid, job)] == states)
+        if self._parks_tasks:
+            until("the parked task is prepared", lambda: self._is_prepared(worker, job, index=2))
 
         self._staged.append({"job": job, "worker": worker, "tasks": tasks_of(grid, job)})
 

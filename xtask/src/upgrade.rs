@@ -2,7 +2,7 @@
 //!
 //! This file builds both releases. The scenario is `tests/upgrade/scenario.py`.
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{env, path::PathBuf, process::ExitCode};
 
 use anyhow::ensure;
 
@@ -56,6 +56,13 @@ pub fn run(
         let archive = workspace
             .root
             .join(format!("tests/e2e/fixtures/{}.tar.gz", commit.id));
+        // The fixture's workers build an environment.
+        let uv = Uv::install(workspace, interrupt)?.programs;
+        let path = env::var_os("PATH").unwrap_or_default();
+        script.env(
+            "PATH",
+            env::join_paths(env::split_paths(&path).chain([uv]))?,
+        );
         script.args([scripts.join("fixture.py"), old, archive]);
     } else {
         let package = commit.unpack(workspace, interrupt)?.join("python");

@@ -3,6 +3,7 @@
 //! `cargo xtask upgrade-test COMMIT --fixture` writes the archives in `fixtures/`.
 
 mod rules_10;
+mod rules_11;
 mod rules_9;
 
 use std::{
@@ -99,19 +100,54 @@ fn the_data_of_rules_10_opens_with_its_staged_tasks_superseded_results_and_overr
     // The grid doesn't trust its clock for the first minute, so budgets haven't reset yet, however old the fixture is.
     rules_10::check_overruns(&cluster, &expected);
     restart_from_new_snapshot(&mut cluster, &s3);
-    rules_9::check_webhooks(&cluster, &expected, &webhook_server);
-    rules_9::check_budgets(&cluster, &expected, 13);
-    rules_9::check_results(&cluster, &expected);
-    rules_10::check_fetched(&cluster, &expected);
-    check_jobs(&mut cluster, &expected);
-    rules_10::check_overruns(&cluster, &expected);
-    rules_10::check_raised_budgets(&cluster, &expected);
-
-    rules_10::check_superseded(&cluster, &expected);
-    check_rules_8(&mut cluster, &expected);
-    rules_9::check_definitions(&cluster, &expected);
-    rules_9::check_runs(&cluster, &expected);
+    check_rules_10(&mut cluster, &expected, &webhook_server);
     rules_10::check_staged(&cluster, &expected);
+}
+
+#[test]
+fn the_data_of_rules_11_opens_with_its_stalls_gpu_faults_cordons_projects_and_environments() {
+    let mut cluster = Cluster::prepare(NetworkMode::Loopback);
+    let webhook_server = rules_9::WebhookServer::start(&mut cluster);
+    cluster.set(
+        "worker-1",
+        "MILLGRID_WORKER_LABELS",
+        rules_11::WORKER_LABELS,
+    );
+    cluster.set("worker-1", "MILLGRID_WORKER_GPUS", "1");
+    rules_10::open_gate(&mut cluster);
+    let (s3, expected) = open_fixture("a5db85c4", &mut cluster);
+    rules_11::restore_environment(&cluster);
+
+    rules_9::check_reservations(&cluster, &expected);
+    rules_10::check_overruns(&cluster, &expected);
+    restart_from_new_snapshot(&mut cluster, &s3);
+    rules_11::check_workers(&cluster, &expected);
+    rules_11::check_fetched(&cluster, &expected);
+    check_rules_10(&mut cluster, &expected, &webhook_server);
+
+    rules_11::check_gpu_jobs(&cluster, &expected);
+    rules_11::check_retries(&cluster, &expected);
+    rules_10::check_staged(&cluster, &expected);
+}
+
+/// Starts the workers, and checks what fixtures have from rules version 10 on, except for the staged tasks.
+fn check_rules_10(
+    cluster: &mut Cluster,
+    expected: &Value,
+    webhook_server: &rules_9::WebhookServer,
+) {
+    rules_9::check_webhooks(cluster, expected, webhook_server);
+    rules_9::check_budgets(cluster, expected, 13);
+    rules_9::check_results(cluster, expected);
+    rules_10::check_fetched(cluster, expected);
+    check_jobs(cluster, expected);
+    rules_10::check_overruns(cluster, expected);
+    rules_10::check_raised_budgets(cluster, expected);
+
+    rules_10::check_superseded(cluster, expected);
+    check_rules_8(cluster, expected);
+    rules_9::check_definitions(cluster, expected);
+    rules_9::check_runs(cluster, expected);
 }
 
 /// Runs the held multi-node jobs and the schedules that fixtures have from rules version 8 on.
@@ -183,7 +219,7 @@ fn open_fixture(commit: &str, cluster: &mut Cluster) -> (Test, Value) {
 /// Puts an unpacked fixture's objects below its prefix on S3.
 fn restore_objects(commit: &str, cluster: &Cluster, s3: &Grid) {
     let prefix = s3.object(&format!("fixture-{commit}"));
-    for name in ["archives", "failed"] {
+    for name in ["archives", "failed", "manifests"] {
         let stored = cluster.folder().join(name);
         if stored.exists() {
             fs::create_dir_all(&prefix).unwrap();
