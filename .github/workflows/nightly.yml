@@ -16,7 +16,6 @@ jobs:
         # A job for each step of soak, since a runner's time and disk are limited.
         command:
           - soak --only e2e
-          - soak --only listed
           - soak --only python
           - soak --only batch
           - soak --only infrastructure
@@ -24,7 +23,9 @@ jobs:
           - soak --only release
           - soak --only simulation
           - soak --only doc
+          - soak --only listed
           - prove --target amd64
+          - upgrade-test a5db85c4
           - upgrade-test 21f66b41
           - upgrade-test ce26fefa
           - upgrade-test 6f1baf8a

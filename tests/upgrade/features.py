@@ -105,9 +105,9 @@ class Version9:
 
 
 class Version10:
-    """Keeps a staged sweep running, whose next task the old release grants before its slot is free."""
+    """Keeps a staged sweep running, whose next task the old release prepares before its slot is free."""
 
-    def __init__(self, upgrade: Upgrade) -> None:
+    def __init__(self, upgrade: Upgrade, rules: int) -> None:
         self.upgrade = upgrade
         self.grid = grid = upgrade.grid
         grid.configure("sweeper", pool="sweeps")
@@ -121,7 +121,11 @@ class Version10:
         files = ["--in", "s3://dev/made/made.txt:in", "--out", "result"]
         self.sweep = upgrade.submit(script, [], *options, *files, cpus=1, tasks=SWEEP_TASKS)
         upgrade.running.append(self.sweep)
-        until("a task is granted ahead", self._has_task_ahead)
+        if rules == 10:
+            until("a task is granted ahead", self._has_task_ahead)
+        else:
+            # A task whose inputs are fetched ahead stays queued.
+            until("the sweep is under way", lambda: grid.json("show", str(self.sweep))["tasks"]["succeeded"])
 
     def _has_task_ahead(self) -> bool:
         counts: dict[str, int] = self.grid.json("show", str(self.sweep))["tasks"]
@@ -138,7 +142,7 @@ class Version10:
 
 
 class Version11:
-    """Uses `--stall`, which needs new coordinators and a new worker."""
+    """Uses `--stall`, which needs coordinators and a worker of version 11."""
 
     def __init__(self, upgrade: Upgrade) -> None:
         self.upgrade = upgrade
@@ -150,7 +154,7 @@ class Version11:
         expect_rules_too_old(self.upgrade, self.command)
 
     def start(self) -> None:
-        """Submits a job that hangs. An old worker would never end it."""
+        """Submits a job that hangs. A worker before version 11 would never end it."""
         self.hung = int(self.grid.run(*self.command, programs=self.upgrade.new))
 
     def check_waiting(self) -> None:
@@ -158,10 +162,31 @@ class Version11:
         expect("the hung job among old workers", self.grid.json("show", str(self.hung))["state"], "queued")
 
     def check(self) -> None:
-        """Checks that a new worker has ended the job, and that the old command line can show it."""
+        """Checks that a worker has ended the job, and that the old command line can show it."""
         self.grid.wait_for(self.hung, ["failed"])
         shown = self.grid.json("show", str(self.hung), "--tasks", programs=self.upgrade.new)
         expect("the hung task's cause", shown["task_list"][0]["cause"], "stalled")
+
+
+class Cordon:
+    """Keeps a job waiting for a worker that the old release has cordoned."""
+
+    def __init__(self, upgrade: Upgrade) -> None:
+        self.upgrade = upgrade
+        self.grid = grid = upgrade.grid
+        grid.configure("spare", pool="spares")
+        grid.add_worker("spare", {"host": "spare"}, cpus=0.125)
+        grid.run("worker", "cordon", "spare", "--reason", "repairs")
+        self.job = upgrade.submit("true", [], "--constraint", "host=spare", cpus=0.125)
+
+    def check(self) -> None:
+        """Checks that the cordon has outlasted the upgrade, and that the old command line can lift it."""
+        worker = self.grid.json("worker", "show", "spare")
+        expect("the cordoned worker", (worker["state"], worker["reason"]), ("cordoned", "repairs"))
+        expect("its job", self.grid.json("show", str(self.job))["state"], "queued")
+
+        self.grid.run("worker", "uncordon", "spare")
+        self.upgrade.check(self.job)
 
 
 def expect_rules_too_old(upgrade: Upgrade, command: list[str]) -> None:

@@ -7,6 +7,7 @@ old release's Python package. Commands use the old command line unless they say 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -17,7 +18,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import millgrid
-from features import Version8, Version9, Version10, Version11
+from features import Cordon, Version8, Version9, Version10, Version11
 from grid import TIMEOUT, CheckError, Grid, expect, until
 
 COORDINATORS = ["c1", "c2", "c3"]
@@ -80,8 +81,9 @@ class Upgrade:
         later = millgrid.remote(queue="later", constraints=[ON_PLAIN])(triple)
         with client.flow("stored") as flow:
             stored_call = flow.submit(later, flow.submit(later, 5))
-        version_10 = Version10(self) if rules == 10 else None
+        version_10 = Version10(self, rules) if rules >= 10 else None
         version_11 = Version11(self)
+        cordon = Cordon(self) if rules >= 11 else None
         self.is_loading.set()
         load = self.pool.submit(self.load)
 
@@ -95,7 +97,7 @@ class Upgrade:
             grid.stop(name)
             grid.start(name, self.new)
             until("all coordinators have the same digest", self.replicas_agree)
-        until("the rules are raised", lambda: self.rules() >= 11)
+        until("the rules are raised", lambda: self.rules() == newest_rules())
 
         step("using the old workers with the new coordinators")
         version_11.start()
@@ -141,6 +143,8 @@ class Upgrade:
         if version_10:
             version_10.check()
         version_11.check()
+        if cordon:
+            cordon.check()
         self.check_all()
 
     def check_all(self) -> None:
@@ -250,6 +254,13 @@ class Upgrade:
         """Whether each worker's keeper runs the new program. An upgrade in place leaves the guardian as it is."""
         program = self.new / "millgrid-worker"
         return all(any(runs(pid, program) for pid in self.grid.keepers(name)) for name in self.grid.workers)
+
+
+def newest_rules() -> int:
+    """The newest rules version of this checkout."""
+    source = Path(__file__).resolve().parents[2] / "coordinator/scheduler/src/rules.rs"
+    (version,) = re.findall(r"const NEWEST_RULES: u32 = (\d+);", source.read_text())
+    return int(version)
 
 
 def runs(pid: int, program: Path) -> bool:
