@@ -68,6 +68,7 @@ def test_workers_are_jobs_and_come_and_go(client: millgrid.DevClient, cluster: M
     assert left.wait(60).state in ("cancelled", "succeeded")
 
 
+@pytest.mark.soak
 def test_a_worker_that_ends_is_replaced(client: millgrid.DevClient, cluster: MillgridCluster, tmp_path: Path) -> None:
     cluster.scale(1)
     with distributed.Client(cluster) as dask_client:
@@ -91,6 +92,7 @@ def test_it_adapts_to_the_work(client: millgrid.DevClient, cluster: MillgridClus
         assert all(job.wait(60).info().ended for job in seen)
 
 
+@pytest.mark.soak
 def test_what_waits_is_explained(client: millgrid.DevClient, cluster: MillgridCluster) -> None:
     cluster.scale(4)
     until(lambda: len(cluster.jobs) == 4)
@@ -158,6 +160,7 @@ def test_workers_that_cannot_start_are_not_started_for_ever(
         assert caplog.text.count(why) >= 3
 
 
+@pytest.mark.soak
 def test_traffic_is_encrypted_when_it_is_asked_for(client: millgrid.DevClient) -> None:
     pytest.importorskip("cryptography")
     with MillgridCluster(client=client, n_workers=1, security=True, dashboard_address=NOWHERE) as cluster:

@@ -52,6 +52,7 @@ def test_jobs_have_the_name_of_the_function_that_joblib_calls(client: millgrid.C
     assert client.job("last").info().name == "add"
 
 
+@pytest.mark.soak
 def test_an_array_is_sent_once_for_all_fits(client: millgrid.DevClient) -> None:
     def large() -> int:
         return sum(file.stat().st_size >= 2 << 20 for file in (client.grid.state / "s3").rglob("*") if file.is_file())

@@ -86,6 +86,7 @@ def test_packages_that_workers_lack_are_installed_there(client: millgrid.Client,
     assert millgrid.remote(env=environment)(humanized).map([1, 2000]).results(90) == ["1 4.12.3", "2,000 4.12.3"]
 
 
+@pytest.mark.soak
 def test_what_is_installed_here_is_installed_there_and_local_code_is_sent(
     client: millgrid.Client, caches: dict[str, str]
 ) -> None:
@@ -100,6 +101,7 @@ def test_what_is_installed_here_is_installed_there_and_local_code_is_sent(
         call(client, lambda: importlib.import_module("pandas"), env=environment)
 
 
+@pytest.mark.soak
 def test_tasks_that_start_at_once_make_it_once(client: millgrid.Client, tmp_path: Path) -> None:
     environment = millgrid.Env.of(ABSENT).with_variables({"XDG_CACHE_HOME": str(tmp_path)})
     calls = millgrid.remote(env=environment)(humanized).map(range(6)).wait(90)
@@ -108,6 +110,7 @@ def test_tasks_that_start_at_once_make_it_once(client: millgrid.Client, tmp_path
     assert len(set(prefixes)) <= len(client.workers()) and not (tmp_path / "millgrid").exists()
 
 
+@pytest.mark.soak
 def test_one_that_was_left_half_made_is_made_again(
     client: millgrid.Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -153,6 +156,7 @@ with client.executor(env=env) as ex:
 """
 
 
+@pytest.mark.soak
 def test_editable_installs_are_sent_as_code(client: millgrid.DevClient, caches: dict[str, str], tmp_path: Path) -> None:
     alpha, beta, venv = tmp_path / "alpha", tmp_path / "beta", tmp_path / "venv"
     (alpha / "alpha").mkdir(parents=True)

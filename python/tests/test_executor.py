@@ -173,6 +173,7 @@ def test_map_times_out_from_the_call_to_map_on(ex: cf.Executor, tmp_path: Path) 
     (tmp_path / "go").touch()
 
 
+@pytest.mark.soak
 def test_ten_thousand_small_calls_share_tasks(client: millgrid.Client) -> None:
     before = client.job(client.submit("true").id).id
     with client.executor() as executor:

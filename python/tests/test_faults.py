@@ -52,6 +52,7 @@ def test_the_leader_dies_during_a_map(
     _one_line(caplog, lost)
 
 
+@pytest.mark.soak
 def test_the_leader_dies_while_a_log_is_followed(
     own_grid: millgrid.DevClient, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -97,6 +98,7 @@ def test_the_leader_dies_twice_and_comes_back(own_grid: millgrid.DevClient, tmp_
     assert results == [n * n for n in range(2000)]
 
 
+@pytest.mark.soak
 def test_a_client_outlives_its_certificate(own_grid: millgrid.DevClient, tmp_path: Path) -> None:
     grid = own_grid.grid
     for name in ("c1", "c2", "c3"):

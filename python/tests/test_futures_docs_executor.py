@@ -263,6 +263,7 @@ print("last line", flush=True)
 
 @pytest.mark.parametrize("shut", ["", "shut"])
 @pytest.mark.parametrize("kind", ["grid", "threads"])
+@pytest.mark.soak
 def test_the_program_does_not_exit_until_all_pending_futures_are_done(
     client: millgrid.DevClient, tmp_path: Path, kind: str, shut: str
 ) -> None:
@@ -301,6 +302,7 @@ def test_with_cancel_futures_and_wait_what_has_begun_is_done_when_it_returns(ex:
     assert not closing.is_alive() and all(future.done() and not future.cancelled() for future in running)
 
 
+@pytest.mark.soak
 def test_calls_that_share_tasks_are_cancelled_too(client: millgrid.Client, tmp_path: Path) -> None:
     ex = client.executor()
     list(ex.map(record, itertools.repeat(str(tmp_path / "before"), 8), itertools.repeat("x")))

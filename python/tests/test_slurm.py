@@ -94,11 +94,13 @@ def test_dask_jobqueue_with_failures_and_cancels(client: millgrid.Client) -> Non
     assert len(ends(client)) == 3 and ("cancelled", 1) in ends(client)
 
 
+@pytest.mark.soak
 def test_parsl_with_an_array(client: millgrid.Client) -> None:
     run_client("with_parsl_array")
     assert ends(client) == [("cancelled", 2)]
 
 
+@pytest.mark.soak
 def test_dask_jobqueue_with_an_array(client: millgrid.Client) -> None:
     run_client("with_dask_array")
     assert ends(client) == [("cancelled", 3)]
@@ -131,6 +133,7 @@ rule spoil:
     assert [Path(f"{n}.square").read_text() for n in (3, 4)] == ["9\n", "16\n"]
 
 
+@pytest.mark.soak
 def test_an_interrupted_snakemake_cancels_its_jobs(client: millgrid.Client) -> None:
     run = snakemake('rule long:\n    output: "never"\n    shell: "sleep 600"\n', "--verbose")
     # While Snakemake asks for states it would cancel nothing, so the signal comes in the pause after that.

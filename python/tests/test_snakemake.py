@@ -113,6 +113,7 @@ rule merge:
     assert wanted == (1000, 200, 2, 300)
 
 
+@pytest.mark.soak
 def test_a_rule_that_fails_ends_the_whole_with_its_name_and_log(client: millgrid.DevClient, tmp_path: Path) -> None:
     (tmp_path / "Snakefile").write_text(
         """

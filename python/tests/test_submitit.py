@@ -188,6 +188,7 @@ def reach_time_limit(submitted: Any, attempt: int) -> None:
         job.set(time="1h").release()
 
 
+@pytest.mark.soak
 def test_a_call_goes_on_from_its_checkpoint_when_its_time_is_over(client: millgrid.DevClient, tmp_path: Path) -> None:
     executor: Any = AutoExecutor(folder=tmp_path, client=client, slurm_max_num_timeout=2)
     executor.update_parameters(time="1h", name="steps")
@@ -237,6 +238,7 @@ def test_what_cannot_be_a_checkpoint_is_told_to_the_next_attempt(monkeypatch: py
     assert "there is no checkpoint: TypeError: cannot pickle" in left(threading.Lock())
 
 
+@pytest.mark.soak
 def test_jobs_are_found_again_and_large_things_go_through_s3(client: millgrid.DevClient, tmp_path: Path) -> None:
     executor = AutoExecutor(folder=tmp_path, client=client)
     jobs = executor.map_array(double, [numpy.ones(50_000), numpy.zeros(3)])
