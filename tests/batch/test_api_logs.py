@@ -17,6 +17,7 @@ def read_all(api, stream, forward, **request):
         request["nextToken"] = token
 
 
+@pytest.mark.soak
 def test_a_large_log_is_paged_in_both_directions(api):
     stream = api.stream(api.submit("seq -f %0400g 3000; printf '€%.0s' {1..100000}; printf '\\n\\nlast'"))
     for forward in (True, False):

@@ -12,6 +12,7 @@ def test_the_minimal_example_can_be_planned(terraform, aws, tmp_path):
     assert "0 to change, 0 to destroy" in Root(terraform, "examples/minimal", tmp_path, {}).run("plan")
 
 
+@pytest.mark.soak
 def test_all_blocks_of_an_existing_vpc_reach_the_grid(terraform, aws, tmp_path):
     ec2 = aws.client("ec2")
     vpc = ec2.create_vpc(CidrBlock="10.8.0.0/16")["Vpc"]["VpcId"]

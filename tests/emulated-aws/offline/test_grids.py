@@ -174,6 +174,7 @@ def test_nothing_drifts_and_the_size_of_pools_is_the_grids_to_say(grid: Grid) ->
     assert "No changes" in grid.replanned, grid.replanned
 
 
+@pytest.mark.soak
 def test_checkov_finds_nothing(grid: Grid) -> None:
     # With the sources it finds the exceptions, each of which is argued where it is made.
     command = [sys.executable, "-m", "checkov.main", "--framework", "terraform_plan", "--skip-download", "--compact"]

@@ -106,6 +106,7 @@ def test_the_reasons_of_aws_reach_explain_and_pool_show(aws, grid):
     assert "3 machines couldn't be started: group `lab-cpu`: VcpuLimitExceeded" in grid.millgrid("pool", "show", "cpu")
 
 
+@pytest.mark.soak
 def test_a_pool_of_two_groups_survives_its_leader_and_leaves_no_instance_behind(aws, grid):
     for group in ["spot", "on-demand"]:
         aws.add_group(group, max_size=0 if group == "spot" else 8)
@@ -148,6 +149,7 @@ def test_a_pool_grows_to_six_loses_two_to_spot_notices_and_returns_to_zero(aws, 
     assert team["name"] == "ml" and team["cost"] > 0
 
 
+@pytest.mark.soak
 def test_without_fleet_a_pool_grows_to_five_across_a_killed_leader_and_returns_to_zero(aws, grid):
     aws.add_group("plain")
     aws.restrictions.denies_fleet = True

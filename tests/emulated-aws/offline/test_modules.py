@@ -11,13 +11,15 @@ import pytest
 from terraform_cli import ROOT, Terraform
 
 FOLDERS = [".", *sorted(f"{kind}/{path.name}" for kind in ["examples", "modules"] for path in (ROOT / kind).iterdir())]
+#: Each folder starts the provider several times. CI tests those with the most rules, and `test_grids.py` applies a whole grid.
+IN_CI = {".", "modules/boot", "modules/container-pool", "modules/iam", "modules/pool"}
 
 
 def test_configurations_are_formatted(terraform: Terraform) -> None:
     terraform(ROOT, "fmt", "-check", "-diff", "-recursive")
 
 
-@pytest.mark.parametrize("name", FOLDERS)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[] if name in IN_CI else pytest.mark.soak) for name in FOLDERS])
 def test_the_configuration_holds(terraform: Terraform, name: str) -> None:
     terraform(ROOT / name, "init", "-backend=false", "-no-color")
     assert re.search(r"[1-9]\d* passed, 0 failed", terraform(ROOT / name, "test", "-no-color"))

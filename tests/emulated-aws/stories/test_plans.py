@@ -49,6 +49,7 @@ def assert_offered_from_2_to_96_vcpus(planned):
     assert {(2, 8), (96, 768)} <= {(pool["vcpus"], pool["memory_mib"] // 1024) for pool in pools}
 
 
+@pytest.mark.soak
 def test_a_new_account_in_osaka_gets_the_plan_of_a_small_grid(aws, plan):
     aws.quotas.set_defaults()
     planned, (warning,) = plan(OSAKA)

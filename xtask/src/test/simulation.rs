@@ -40,19 +40,12 @@ const EXERCISED: [&str; 17] = [
 /// The simulated minutes within which each planted bug must be found.
 const PLANTED_MINUTES: &str = "600";
 
-/// The planted bugs that CI looks for, one of each part that is simulated. `soak` looks for all.
-const PLANTS_IN_CI: [&str; 11] = [
-    "patience-ignored",
+/// The planted bugs that CI looks for, one each of the sessions, the log, the planner and the keeper. `soak` looks for all.
+const PLANTS_IN_CI: [&str; 4] = [
     "no-fence",
     "ack-before-fsync",
-    "weights-ignored",
     "keeper-hurries",
     "partial-grant",
-    "guarantee-ignored",
-    "slot-fired-twice",
-    "spending-lost",
-    "allowance-ignored",
-    "parking",
 ];
 
 /// Each scenario, with its length in CI and under `soak`.
