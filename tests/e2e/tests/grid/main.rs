@@ -83,6 +83,7 @@ mod sandbox;
 mod schedules;
 mod screens;
 mod scripts;
+mod shared_grid;
 mod sharing;
 mod shipping;
 mod slurm;
