@@ -56,6 +56,7 @@ pub fn run(
     println!("== real processes");
     tools::apt(
         &[
+            ("bindfs", "bindfs"),
             ("ip", "iproute2"),
             ("flock", "util-linux"),
             ("pg_virtualenv", "postgresql"),

@@ -14,6 +14,7 @@
 #[cfg(target_os = "linux")]
 mod namespaces;
 mod probes;
+mod share;
 
 /// Only Linux has namespaces, but xtask and the client's tests are also built for macOS.
 #[cfg(not(target_os = "linux"))]
@@ -34,6 +35,8 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+pub use share::Share;
+
 /// Something that a test needs and that a machine may lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
@@ -47,6 +50,8 @@ pub enum Need {
     Sandbox,
     /// Attaching a file to a loop device.
     LoopDevices,
+    /// Mounting a [`Share`] with `bindfs`.
+    Fuse,
     /// A program, named as on the PATH or by an absolute path.
     Program(&'static str),
     /// Permission to download packages, which `cargo xtask` gives by setting `MILLGRID_TEST_DOWNLOADS=1`.
@@ -99,6 +104,7 @@ impl fmt::Display for Need {
             }
             Self::Sandbox => f.write_str("a sandbox (root with CAP_SYS_ADMIN and CAP_NET_ADMIN)"),
             Self::LoopDevices => f.write_str("loop devices"),
+            Self::Fuse => f.write_str("FUSE (CAP_SYS_ADMIN, /dev/fuse and bindfs)"),
             Self::Program(name) => write!(f, "`{name}`"),
             Self::Downloads => f.write_str("downloads"),
             Self::PyPi => f.write_str("uv and PyPI"),

@@ -33,6 +33,10 @@ pub fn run(need: Need) -> Result<(), String> {
             succeeds_after(namespaces::enter_sandbox, "true")
         }
         Need::LoopDevices => succeeds(&mut shell(ATTACH_LOOP_DEVICE)),
+        Need::Fuse => {
+            find_program("bindfs")?;
+            succeeds_after(namespaces::enter_mounts, ": <> /dev/fuse")
+        }
         Need::Program(name) => find_program(name),
         Need::Downloads => match env::var("MILLGRID_TEST_DOWNLOADS").as_deref() {
             Ok("1") => Ok(()),

@@ -49,6 +49,7 @@ const RELEASE: Programs = Programs::Named(&[
 ]);
 const SIMULATOR: Programs = Programs::Named(&["simulation"]);
 
+const BINDFS: (&str, &str) = ("bindfs", "bindfs");
 const IP: (&str, &str) = ("ip", "iproute2");
 const NPM: (&str, &str) = ("npm", "npm");
 const PODMAN: (&str, &str) = ("podman", "podman");
@@ -104,6 +105,7 @@ pub const STEPS: &[TestStep] = &[
         .with_programs(GRID)
         .with_tests(e2e::is_grid)
         .needs(&[
+            BINDFS,
             IP,
             NPM,
             PODMAN,
@@ -121,7 +123,7 @@ pub const STEPS: &[TestStep] = &[
     tests("integration", Lane::SecondForeground, units::integration)
         .with_programs(GRID)
         .with_tests(units::starts_processes)
-        .needs(&[IP, NPM, ("lvm", "lvm2"), ("mkfs.xfs", "xfsprogs")]),
+        .needs(&[BINDFS, IP, NPM, ("lvm", "lvm2"), ("mkfs.xfs", "xfsprogs")]),
     tests("docs", Lane::Background, docs::run)
         .with_programs(GRID)
         .needs(&[("node", "nodejs")]),
@@ -147,6 +149,7 @@ pub const SOAK: &[TestStep] = &[
         .with_programs(RELEASE)
         .with_tests(e2e::is_soak)
         .needs(&[
+            BINDFS,
             IP,
             PODMAN,
             RUNC,
