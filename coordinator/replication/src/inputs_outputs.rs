@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use proto::internal::{Configuration, HardState, LogEntry, PeerMessage, SnapshotMetadata};
 
+use crate::{DiskEvent, DiskState};
+
 /// An input to a replica.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
@@ -24,6 +26,8 @@ pub enum Input {
         /// [`Write::number`].
         number: u64,
     },
+    /// An observation of this member's disk.
+    Disk(DiskEvent),
     /// The state machine has applied all entries up to here.
     Applied {
         /// The index of the last applied entry.
@@ -52,7 +56,7 @@ pub enum Input {
         /// The member.
         to: u64,
     },
-    /// Hand leadership over; to the follower that is furthest when none is named. Ignored unless leading; given up
+    /// Hand leadership over; to the fittest follower when none is named. Ignored unless leading; given up
     /// after one election timeout, and until then proposals are dropped.
     TransferLeader {
         /// The member that shall lead.
@@ -202,6 +206,8 @@ pub struct Status {
     pub snapshot_index: u64,
     /// Reads that wait for an answer.
     pub waiting_reads: usize,
+    /// The condition of this member's disk.
+    pub disk: DiskState,
     /// All other members, by id. A follower knows only whether it heard from them.
     pub followers: Vec<Follower>,
 }

@@ -32,6 +32,9 @@
 //!           log.compact(&compaction)?; snapshots.prune(compaction.snapshot.index)?
 //!           after 100 ms without work: log.idle()?
 //!
+//! disk      every second: step Disk(ProbeBegun), write and sync a small file, step Disk(ProbeEnded)
+//!           when free space runs short, or suffices again: step Disk(Full(..))
+//!
 //! state     apply committed entries, then step Applied { index of the last one }
 //!           on install: state = decode(snapshots.load(&metadata)?), then step Installed { metadata }
 //!           now and then: snapshots.store(applied index, its term, members, chunks)?, then step SnapshotStored
@@ -62,6 +65,7 @@
     reason = "it reads and writes files"
 )]
 mod directory;
+mod disk_health;
 mod error;
 mod inputs_outputs;
 mod log;
@@ -81,6 +85,7 @@ mod volume;
 pub use proto::internal::{Configuration, HardState, LogEntry, PeerMessage, SnapshotMetadata};
 
 pub use self::directory::{DataDirectory, Identity, NewCluster};
+pub use self::disk_health::{DiskEvent, DiskState};
 pub use self::error::ReplicaError;
 pub use self::inputs_outputs::{
     Committed, Compaction, Follower, FollowerState, Input, Outputs, Proposal, RaftRole, ReadReady,

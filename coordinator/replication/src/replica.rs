@@ -1,6 +1,6 @@
 //! The replica: raft-rs behind `step` and `outputs`.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use proto::internal::{HardState, PeerMessage};
 use raft::{
@@ -9,6 +9,7 @@ use raft::{
 };
 
 use self::{
+    handover::Handover,
     members::Members,
     reads::Reads,
     storage::MemoryStorage,
@@ -17,18 +18,20 @@ use self::{
     validate::{Freshness, MessageKind, PendingWrites},
 };
 use crate::{
-    Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings, Trailing,
-    error::contradiction,
+    DiskState, Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings, Trailing,
+    disk_health::DiskHealth, error::contradiction,
 };
 
 mod batch;
 mod compaction;
 mod convert;
 mod follower_reads;
+mod handover;
 mod logger;
 mod members;
 mod reads;
 mod ready;
+mod sick_follower;
 mod status;
 mod storage;
 #[cfg(test)]
@@ -63,6 +66,8 @@ pub struct Replica {
     undecided: BTreeMap<u64, UndecidedProposal>,
     reads: Reads,
     held: HeldMessages,
+    disk: DiskHealth,
+    handover: Handover,
     timeout: ElectionTimeout,
     /// The hard state last handed to the log, and the tick since which it is out of date.
     written: HardState,
@@ -90,10 +95,11 @@ struct UndecidedProposal {
     id: u64,
 }
 
-/// A voter's fitness to take over leadership: first whether it is active, then how much of the log it has.
+/// A voter's fitness to take over leadership: first whether it is active, then its disk, then how much of the log it has.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SuccessorRank {
     is_active: bool,
+    disk: Reverse<DiskState>,
     matched_index: u64,
 }
 
@@ -121,7 +127,9 @@ impl Replica {
             proposals: Vec::new(),
             undecided: BTreeMap::new(),
             reads: Reads::new(settings.id, settings.boot, election_ticks as u64),
-            held: HeldMessages::default(),
+            held: HeldMessages::new(hard_state.term),
+            disk: DiskHealth::default(),
+            handover: Handover::default(),
             timeout: ElectionTimeout::new(settings.seed, election_ticks),
             written: hard_state,
             unwritten_since: None,
@@ -154,9 +162,11 @@ impl Replica {
             Input::Propose(proposal) => self.proposals.push(proposal),
             Input::Read { context } => self.reads.wait(context, self.ticks),
             Input::Persisted { number } => {
-                self.held.mark_persisted(number);
+                let was_synced = self.held.mark_persisted(number);
+                self.disk.log_written(was_synced);
                 self.release_persisted();
             }
+            Input::Disk(event) => self.disk.observe(event),
             Input::Applied { index } => self.note_applied(index),
             Input::SnapshotStored { metadata } => self.snapshot_stored(metadata),
             Input::Installed { metadata } => self.note_applied(metadata.index),
@@ -232,6 +242,7 @@ impl Replica {
 
     fn tick(&mut self) {
         self.ticks += 1;
+        self.disk.tick(self.held.awaits_write());
 
         let expired_reads = self.reads.expire(self.ticks);
         self.outputs.lost_reads.extend(expired_reads);
@@ -239,11 +250,11 @@ impl Replica {
 
         // raft-rs must not campaign during an install: it would read unapplied entries that the snapshot replaced.
         if self.installing.is_none() {
-            self.node.tick();
-            self.timeout.ticked(&self.node);
+            self.tick_raft();
         }
 
         self.tick_members();
+        self.tick_handover();
     }
 
     fn receive(&mut self, message: PeerMessage) -> Result<(), PeerMessageError> {
@@ -255,6 +266,14 @@ impl Replica {
         if kind.has_durable_term() {
             let known_term = self.known_terms.entry(message.from).or_default();
             *known_term = message.term.max(*known_term);
+        }
+
+        if kind == MessageKind::Heartbeat && self.absorb_heartbeat(&message) {
+            return Ok(());
+        }
+        if kind == MessageKind::HeartbeatResponse {
+            let report = message.disk.unwrap_or_default();
+            self.handover.note_report(message.from, report);
         }
 
         match kind {
@@ -371,7 +390,8 @@ impl Replica {
     fn successor_rank(&self, id: u64) -> Option<SuccessorRank> {
         let progress = self.node.raft.prs().get(id)?;
         Some(SuccessorRank {
-            is_active: progress.recent_active,
+            is_active: self.is_active(id),
+            disk: Reverse(self.handover.disk_of(id)),
             matched_index: progress.matched,
         })
     }
@@ -411,6 +431,7 @@ impl Replica {
             self.members.leads_since = self.ticks;
         }
         self.told_commit.clear();
+        self.handover = Handover::default();
 
         self.role = role;
         self.outputs.role = Some(role);

@@ -78,6 +78,7 @@ pub(super) fn message_from_raft(mut message: Message) -> PeerMessage {
         context: message.context,
         priority: message.priority,
         receiver_term: 0,
+        disk: None,
     }
 }
 

@@ -357,7 +357,7 @@ impl Replica {
     }
 
     /// An election timeout, in ticks.
-    fn election_ticks(&self) -> u64 {
+    pub(super) fn election_ticks(&self) -> u64 {
         self.node.raft.election_timeout() as u64
     }
 

@@ -38,10 +38,16 @@ impl Replica {
             self.release_reads(&read_state.request_ctx, read_state.index);
         }
 
+        let mut messages = ready.take_persisted_messages();
+        let overtaking = messages
+            .extract_if(.., |message| self.may_overtake_writes(message))
+            .collect();
+        self.send(overtaking);
+
         let write = self.write_for(&ready, entries, snapshot);
         let write_state = WriteState::of(write.as_ref());
         self.held
-            .push(number, write_state, ready.take_persisted_messages());
+            .push(number, self.node.raft.term, write_state, messages);
         self.outputs.write = write;
 
         self.node.advance_append_async(ready);
@@ -153,8 +159,11 @@ impl Replica {
                     .insert(raft_message.to, raft_message.commit);
             }
 
+            let answers_heartbeat =
+                raft_message.get_msg_type() == MessageType::MsgHeartbeatResponse;
             let mut message = convert::message_from_raft(raft_message);
             message.receiver_term = self.known_terms.get(&message.to).copied().unwrap_or(0);
+            message.disk = answers_heartbeat.then(|| self.disk.report());
 
             if message.snapshot.is_some() {
                 self.outputs.send_snapshot.push(message);

@@ -29,6 +29,7 @@ impl Replica {
             uncommitted_bytes: raft.uncommitted_size() as u64,
             snapshot_index: storage.snapshot_index(),
             waiting_reads: self.reads.count(),
+            disk: self.disk.state(),
             followers,
         }
     }

@@ -7,13 +7,15 @@ use raft::eraftpb::Message;
 use crate::Write;
 
 /// The messages of each `Ready` of raft-rs that isn't known to be persisted, oldest first.
-#[derive(Default)]
 pub(super) struct HeldMessages {
     queue: VecDeque<UnpersistedReady>,
+    persisted_term: u64,
 }
 
 struct UnpersistedReady {
     number: u64,
+    /// The replica's term when the `Ready` was taken.
+    term: u64,
     write: WriteState,
     messages: Vec<Message>,
 }
@@ -48,9 +50,33 @@ pub(super) struct ReleasedMessages {
 }
 
 impl HeldMessages {
-    pub(super) fn push(&mut self, number: u64, write: WriteState, messages: Vec<Message>) {
+    pub(super) fn new(persisted_term: u64) -> HeldMessages {
+        HeldMessages {
+            queue: VecDeque::new(),
+            persisted_term,
+        }
+    }
+
+    /// The latest term that is known to be on the disk.
+    pub(super) fn persisted_term(&self) -> u64 {
+        self.persisted_term
+    }
+
+    /// Whether some write is on its way to the disk.
+    pub(super) fn awaits_write(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    pub(super) fn push(
+        &mut self,
+        number: u64,
+        term: u64,
+        write: WriteState,
+        messages: Vec<Message>,
+    ) {
         self.queue.push_back(UnpersistedReady {
             number,
+            term,
             write,
             messages,
         });
@@ -63,14 +89,17 @@ impl HeldMessages {
             .any(|ready| ready.write == WriteState::AwaitsSync)
     }
 
-    /// Marks all writes up to `number` as persisted.
-    pub(super) fn mark_persisted(&mut self, number: u64) {
+    /// Marks all writes up to `number` as persisted, and returns whether one of them needed a sync.
+    pub(super) fn mark_persisted(&mut self, number: u64) -> bool {
+        let mut was_synced = false;
         for ready in &mut self.queue {
             if ready.number > number {
                 break;
             }
+            was_synced |= ready.write == WriteState::AwaitsSync;
             ready.write = WriteState::Done;
         }
+        was_synced
     }
 
     /// Removes every `Ready` before the first one that still waits for its write; `None` if there is none to remove.
@@ -82,6 +111,7 @@ impl HeldMessages {
             .pop_front_if(|ready| ready.write == WriteState::Done)
         {
             last_number = Some(ready.number);
+            self.persisted_term = ready.term;
             messages.extend(ready.messages);
         }
 

@@ -6,6 +6,7 @@ mod member;
 mod partitions;
 mod planted;
 mod recovery;
+mod sick_disks;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -315,8 +315,11 @@ impl Running {
 
     /// Delivers a peer's message. A refused sender is tolerated: it may not know yet that it was removed.
     pub fn hear(&mut self, message: PeerMessage) {
+        let term = message.term;
         match self.replica.step(Input::Message(message)) {
             Ok(()) | Err(PeerMessageError::Sender { .. }) => {}
+            // A slow disk's vote may arrive during the next campaign.
+            Err(PeerMessageError::Untimely { .. }) if term < self.replica.status().term => {}
             Err(refused) => panic!("no message of a healthy peer is refused: {refused}"),
         }
     }

@@ -9,7 +9,10 @@ use rand_xoshiro::{
 };
 use replication::{Crash, Input, JoinState, MembershipError, Outputs, PeerMessage, Proposal};
 
-use crate::member::{Member, Plant, State};
+use crate::{
+    member::{Member, Plant, State},
+    sick_disks::Speed,
+};
 
 const MEMBERS: u64 = 3;
 /// The interval between a non-voter's requests to join, in virtual milliseconds.
@@ -68,6 +71,10 @@ pub struct World {
     /// Messages in flight, in order per pair; a broken connection loses all of its messages.
     wires: BTreeMap<(u64, u64), VecDeque<(u64, Packet)>>,
     pub cut: BTreeSet<(u64, u64)>,
+    /// The disks that are slower than usual.
+    pub speeds: BTreeMap<u64, Speed>,
+    /// The members that report nothing about their disks, like 0.5.0.
+    pub old_releases: BTreeSet<u64>,
     leaders: BTreeMap<u64, u64>,
     committed: BTreeMap<u64, (u64, Bytes)>,
     pub acked: BTreeMap<u64, u64>,
@@ -95,6 +102,8 @@ impl World {
             members: (1..=MEMBERS).map(|id| Member::new(id, MEMBERS)).collect(),
             wires: BTreeMap::new(),
             cut: BTreeSet::new(),
+            speeds: BTreeMap::new(),
+            old_releases: BTreeSet::new(),
             leaders: BTreeMap::new(),
             committed: BTreeMap::new(),
             acked: BTreeMap::new(),
@@ -137,6 +146,7 @@ impl World {
         self.faults = false;
         // The planted bug is switched off too: only the damage done so far is checked.
         self.plant = Plant::None;
+        self.speeds.clear();
         self.cut.clear();
         let ghosts: Vec<u64> = self
             .members
@@ -265,7 +275,7 @@ impl World {
         self.members.iter().map(|member| member.id).collect()
     }
 
-    fn any(&mut self) -> u64 {
+    pub fn any(&mut self) -> u64 {
         let count = self.members.len() as u64;
         self.members[self.dice.below(count) as usize].id
     }
@@ -465,7 +475,11 @@ impl World {
         let now = self.now;
         let plant = self.plant;
         let slow = self.faults && self.dice.one_in(50);
-        let sync_time = 1 + self.dice.below(if slow { 400 } else { 8 });
+        let speed = self.speeds.get(&id).copied();
+        let sync_time = match speed {
+            Some(Speed::Slow { mean_ms }) => mean_ms / 2 + self.dice.below(mean_ms),
+            Some(Speed::Hung) | None => 1 + self.dice.below(if slow { 400 } else { 8 }),
+        };
         let snapshot = self.dice.one_in(1_500);
         let Some(running) = &mut self.member(id).running else {
             return;
@@ -474,7 +488,7 @@ impl World {
             running.last_tick = now;
             running.step(Input::Tick);
         }
-        if running.syncing.is_some_and(|(done, ..)| done <= now) {
+        if speed != Some(Speed::Hung) && running.syncing.is_some_and(|(done, ..)| done <= now) {
             running.end_sync();
         }
         if running.syncing.is_none() && !running.queue.is_empty() {
@@ -626,8 +640,11 @@ impl World {
     }
 
     fn send(&mut self, from: u64, parcels: Vec<Packet>) {
-        for parcel in parcels {
-            let (Packet::Message(message) | Packet::Snapshot(message, _)) = &parcel;
+        for mut parcel in parcels {
+            let (Packet::Message(message) | Packet::Snapshot(message, _)) = &mut parcel;
+            if self.old_releases.contains(&from) {
+                message.disk = None;
+            }
             let to = message.to;
             if self.members.iter().all(|member| member.id != to) {
                 let known = &self
