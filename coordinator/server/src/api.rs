@@ -332,8 +332,7 @@ pub async fn route(
         let current = *leadership.borrow_and_update();
         let link = links.borrow_and_update().clone();
 
-        let follower_may_answer =
-            anywhere && current.leader.is_some() && !running.core.is_held_up();
+        let follower_may_answer = anywhere && current.leader.is_some() && running.can_serve_reads();
         if current.leading || follower_may_answer {
             return open_here(&running.core, caller, request, account);
         }

@@ -1,9 +1,10 @@
 //! The disk under the data directory: how full it is, and the reserve on it.
 //!
 //! The log may use the last byte, and then the reserve: what workers report must be recorded. New jobs are refused
-//! long before, by the core, which is told here.
+//! long before, by the core, which is told here. So is the replica, which then hands leadership over if it can.
 
 pub(crate) mod private;
+pub(crate) mod probe;
 
 use std::{
     io,
@@ -15,14 +16,18 @@ use std::{
 };
 
 use coordinator_core::Input;
-use replication::Reserve;
+use replication::{DiskEvent, Reserve};
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval},
 };
 use tracing::{error, info, warn};
 
-use crate::{cluster::leadership::Leadership, config::Election, threads::inbox::Inbox};
+use crate::{
+    cluster::leadership::Leadership,
+    config::Election,
+    threads::{inbox::Inbox, queue, replica},
+};
 
 /// Interval between checks: at a gigabyte a second less than [`LOW`] is written meanwhile.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -73,6 +78,7 @@ pub async fn watch(
     reserve: Reserve,
     disk: Arc<Disk>,
     core: Arc<Inbox>,
+    replica: queue::Sender<replica::Message>,
     mut leadership: watch::Receiver<Leadership>,
 ) {
     let mut looks = interval(CHECK_INTERVAL);
@@ -81,6 +87,7 @@ pub async fn watch(
         reserve,
         disk,
         core,
+        replica,
         troubled: false,
     };
     loop {
@@ -108,6 +115,7 @@ struct Watcher {
     reserve: Reserve,
     disk: Arc<Disk>,
     core: Arc<Inbox>,
+    replica: queue::Sender<replica::Message>,
     /// A failure to check the disk or to make the reserve was already logged.
     troubled: bool,
 }
@@ -136,6 +144,11 @@ impl Watcher {
         if low != was_low {
             self.disk.low.store(low, Ordering::Relaxed);
             self.core.push(Input::DiskLow(low));
+
+            // The send fails only at shutdown.
+            let input = replication::Input::Disk(DiskEvent::Full(low));
+            let _ = self.replica.send(replica::Message::Step(input));
+
             match low {
                 true => warn!(
                     free_bytes = free,

@@ -307,8 +307,8 @@ impl Context {
             "the disk of the leader is almost full: {}; no new jobs until there is room",
             self.settings.disk
         );
-        let hint = "free or add space there, or move leadership to a coordinator with room: `millgrid cluster \
-                    transfer-leader NAME`";
+        let hint = "free or add space there, or retry: leadership moves within seconds if a quorum of others has \
+                    room. To move it yourself, run `millgrid cluster transfer-leader NAME`";
         Err(refusal::refusal(
             Code::ResourceExhausted,
             ErrorReason::DiskLow,

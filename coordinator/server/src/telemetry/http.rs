@@ -13,6 +13,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use replication::DiskState;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::mpsc,
@@ -129,17 +130,22 @@ pub fn readiness(member: &Member) -> Result<&'static str, Cow<'static, str>> {
         None => Cow::from(NO_MEMBERS),
     })?;
     let status = running.replica_status();
+    if status.disk == DiskState::Hung {
+        return Err("the disk is hung\n".into());
+    }
     if status.leader.is_none() {
         return Err("no leader is known\n".into());
     }
     if running.applied_index() + READY_LAG < status.commit_index {
         return Err("catching up\n".into());
     }
-    // A member with a low disk stays ready, since it can still relay calls.
+    // A member with a low or slow disk stays ready, since it can still relay calls.
     let low =
         "ready, but the disk is almost full: new jobs are refused while this coordinator leads\n";
     Ok(if running.disk.is_low() {
         low
+    } else if status.disk == DiskState::Slow {
+        "ready, but the disk is slow\n"
     } else {
         "ready\n"
     })

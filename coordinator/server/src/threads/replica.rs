@@ -14,7 +14,7 @@ use std::{
 
 use coordinator_core::Input as CoreInput;
 use replication::{
-    Committed, Configuration, Input, Outputs, Replica, Role, SnapshotMetadata, Status,
+    Committed, Configuration, DiskState, Input, Outputs, Replica, Role, SnapshotMetadata, Status,
 };
 use tokio::{
     runtime::Handle,
@@ -22,7 +22,7 @@ use tokio::{
     task::yield_now,
     time::{Instant, sleep},
 };
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use super::{
     log,
@@ -200,7 +200,7 @@ impl Task {
                 self.lost = true;
                 self.parts.ending.end(Exit::Sync);
             }
-            Err(refused) => tracing::warn!(%refused, "the replica refused an input"),
+            Err(refused) => warn!(%refused, "the replica refused an input"),
             Ok(()) => {}
         }
     }
@@ -368,9 +368,28 @@ impl Task {
     }
 
     fn publish_status(&self) {
-        if let Ok(mut status) = self.parts.status.write() {
-            *status = self.parts.replica.status();
+        let status = self.parts.replica.status();
+        let disk = status.disk;
+        let Ok(mut published) = self.parts.status.write() else {
+            return;
+        };
+        let previous = std::mem::replace(&mut *published, status);
+        drop(published);
+
+        if disk != previous.disk {
+            log_disk_state(disk);
         }
+    }
+}
+
+fn log_disk_state(disk: DiskState) {
+    if disk == DiskState::Ok {
+        info!("the disk is healthy again");
+    } else {
+        warn!(
+            "the disk is {}: this coordinator leaves leadership to others with better disks",
+            disk.name()
+        );
     }
 }
 

@@ -15,7 +15,7 @@ use proto::{
     v1::{self, MemberStatus},
 };
 use replication::{
-    Configuration, Input, MembershipError, RaftRole, Replica, SnapshotFiles, Status,
+    Configuration, DiskState, Input, MembershipError, RaftRole, Replica, SnapshotFiles, Status,
 };
 use tokio::{
     sync::{oneshot, watch},
@@ -150,6 +150,20 @@ impl Running {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
+    }
+
+    /// The condition of this member's disk, as of the last 50 ms.
+    pub fn disk_state(&self) -> DiskState {
+        self.status
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .disk
+    }
+
+    /// Whether this member's state keeps up with the leader's. It applies only entries that are on its own disk.
+    pub fn can_serve_reads(&self) -> bool {
+        let is_disk_late = matches!(self.disk_state(), DiskState::Slow | DiskState::Hung);
+        !is_disk_late && !self.core.is_held_up()
     }
 
     /// The core's counts, as of the last 50 ms.
@@ -334,6 +348,10 @@ impl Running {
 
     /// This member's status; with the digest after `digest_index` (0: the newest), if it gets there in time.
     pub async fn own_status(&self, digest_index: u64) -> Result<MemberStatus, tonic::Status> {
+        // A member with a hung disk won't get there, and a late answer would make it look unreachable.
+        let is_hung = self.disk_state() == DiskState::Hung;
+        let digest_index = if is_hung { 0 } else { digest_index };
+
         let digest = self.core.inbox().ask_status(digest_index);
         let known = timeout(DIGEST_WAIT, digest).await.ok().and_then(Result::ok);
         let status = self.replica_status();
@@ -360,6 +378,7 @@ impl Running {
             commit: env!("BUILD_COMMIT").to_owned(),
             zone: self.membership.record.zone.clone(),
             disk_free_bytes: Some(self.disk.free_bytes()),
+            disk_state: status.disk.name().to_owned(),
             active_unconfirmed: self.is_unconfirmed(),
             backup_age: self.backup_health.age().and_then(|age| age.try_into().ok()),
             backup_overdue: self

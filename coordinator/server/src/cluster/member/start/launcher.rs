@@ -234,14 +234,18 @@ impl Launcher<'_> {
         replica::start(parts, replica_inbox, &member.peer_runtime);
     }
 
-    /// Starts the task that watches the disk's free space, if the directory keeps a reserve.
+    /// Starts the tasks that probe the disk, and that watch its free space if the directory keeps a reserve.
     pub(super) fn watch_disk(&self, directory: &DataDirectory) -> Arc<Disk> {
+        let data_dir = self.member.config.data_dir.clone();
+        tokio::spawn(disk::probe::repeat(data_dir, self.to_replica.clone()));
+
         let disk = Arc::new(Disk::default());
         if let Some(reserve) = directory.reserve() {
             tokio::spawn(disk::watch(
                 reserve.clone(),
                 Arc::clone(&disk),
                 Arc::clone(&self.inbox),
+                self.to_replica.clone(),
                 self.leadership.clone(),
             ));
         }
