@@ -15,6 +15,10 @@ locals {
       metric = "DiskFree", statistic = "Minimum", comparison = "LessThanThreshold", threshold = var.alarms.disk_free_gib * pow(2, 30), minutes = 3
       advice = "A coordinator has less than ${var.alarms.disk_free_gib} GiB free; `millgrid doctor` names it. Enlarge its volume before new jobs are refused."
     }
+    disk-sick = {
+      metric = "DiskSick", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = 0, minutes = 3
+      advice = "A coordinator's disk is hung, slow or full; `millgrid doctor` names it. See docs/operate/troubleshooting.md."
+    }
     memory = {
       metric = "StateMemory", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.memory_percent, minutes = 5
       advice = "Jobs take over ${var.alarms.memory_percent}% of their memory limit. Enlarge the coordinators before submits are refused; see docs/operate/history.md."

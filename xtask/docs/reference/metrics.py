@@ -28,6 +28,7 @@ With `cloudwatch_grid` set, coordinators publish these to the namespace `Millgri
 |---|---|---|
 | `Leader` | all | 1 if the coordinator is the leader, otherwise 0. |
 | `DiskFree` | all | Free bytes on the coordinator's disk. |
+| `DiskSick` | all | 1 while the coordinator's disk is hung, slow or almost full. |
 | `CertificateLeft` | all | Seconds until the first of its certificates expires. |
 | `BackupAge` | all | Seconds for which changes have been waiting for a backup. |
 | `BackupFailures` | all | Backups that failed since the previous report. |

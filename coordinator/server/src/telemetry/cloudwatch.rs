@@ -13,6 +13,7 @@ use aws_sdk_cloudwatch::{
     types::{Dimension, MetricDatum, StandardUnit},
 };
 use millgrid_aws::{Access, CallError};
+use replication::DiskState;
 use tokio::{task::spawn_blocking, time::timeout};
 use tracing::{info, warn};
 
@@ -86,9 +87,11 @@ async fn measure(member: &Member, running: &Running, leading: bool) -> Vec<Datum
         .map(|(_, expires_s)| expires_s)
         .min()
         .unwrap_or_default();
+    let is_disk_sick = running.disk_state() != DiskState::Ok;
     let mut data = vec![
         ("Leader", StandardUnit::Count, u64::from(leading)),
         ("DiskFree", StandardUnit::Bytes, running.disk.free_bytes()),
+        ("DiskSick", StandardUnit::Count, u64::from(is_disk_sick)),
         (
             "CertificateLeft",
             StandardUnit::Seconds,

@@ -17,6 +17,8 @@ use prometheus_client::{
 };
 
 use self::outboxes::OutboxMetrics;
+use replication::DiskState;
+
 use super::outbox::{Destination, Health};
 use crate::cluster::member::{Member, Running};
 
@@ -112,6 +114,16 @@ const GAUGES: &[(&str, &str, Value)] = &[
         "disk_low",
         "1 while new jobs are refused because the disk is almost full",
         |member| u64::from(member.disk.is_low()),
+    ),
+    (
+        "disk_hung",
+        "1 while a write to the disk has been under way for 3 seconds or more",
+        |member| u64::from(member.disk_state() == DiskState::Hung),
+    ),
+    (
+        "disk_slow",
+        "1 while most syncs take 200 ms or more, unless the disk is hung or almost full",
+        |member| u64::from(member.disk_state() == DiskState::Slow),
     ),
     (
         "disk_reserve_held",
