@@ -387,6 +387,7 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
     findings.extend(status.members.iter().filter_map(expiring_certificate));
     findings.extend(versions(status));
     findings.extend(disks::of_coordinators(status));
+    findings.extend(status.members.iter().filter_map(disks::sickness));
     findings
 }
 

@@ -45,6 +45,8 @@ pub struct Member {
     /// The number of entries by which this member is behind the most advanced one.
     lag: Option<u64>,
     commit: Option<String>,
+    /// `ok`, `slow`, `full` or `hung`.
+    disk_state: Option<String>,
 }
 
 /// A version with its commit, as in `0.2.0 (1d01e218)`. Version 0.1.0 reports no commit.
@@ -108,6 +110,7 @@ impl From<&v1::MemberStatus> for Member {
             state: text(&member.state),
             lag: None,
             commit: text(&member.commit),
+            disk_state: text(&member.disk_state),
         }
     }
 }
@@ -139,6 +142,7 @@ impl Row for Member {
         ("REACHABLE", |member| {
             String::from(if member.reachable { "yes" } else { "no" })
         }),
+        ("DISK", |member| or_dash(member.disk_state.as_ref())),
         ("APPLIED", |member| or_dash(member.applied_index)),
         ("DIGEST", |member| {
             format!("{:.12}", or_dash(member.digest.as_ref()))
@@ -157,5 +161,5 @@ impl Row for Member {
         ("LAG", |member| or_dash(member.lag)),
     ];
     const CSV: &'static str = "id name role address reachable term commit_index applied_index digest_index digest \
-        state_digest_index state_digest certificate_expire_time zone release state lag commit";
+        state_digest_index state_digest certificate_expire_time zone release state lag commit disk_state";
 }

@@ -342,6 +342,7 @@ fn a_member_that_is_away_has_nulls() {
             nanos: 0,
         }),
         state: "voter".to_owned(),
+        disk_state: "slow".to_owned(),
         version: "0.1.0".to_owned(),
         zone: "a".to_owned(),
         ..MemberStatus::default()
@@ -363,11 +364,11 @@ fn a_member_that_is_away_has_nulls() {
             r#"{"leader":"c1","term":2,"members":[{"id":1,"name":"c1","role":"leader","address":"https://a","reachable":true,"#,
             r#""term":2,"commit_index":9,"applied_index":9,"digest_index":8,"digest":"ab","state_digest_index":5,"#,
             r#""state_digest":"cd","certificate_expire_time":"2026-11-18T11:06:40Z","#,
-            r#""zone":"a","release":"0.1.0","state":"voter","lag":0,"commit":null},"#,
+            r#""zone":"a","release":"0.1.0","state":"voter","lag":0,"commit":null,"disk_state":"slow"},"#,
             r#"{"id":2,"name":"c2","role":null,"address":"","reachable":false,"term":null,"commit_index":null,"#,
             r#""applied_index":null,"digest_index":null,"digest":null,"state_digest_index":null,"#,
             r#""state_digest":null,"certificate_expire_time":null,"zone":null,"release":null,"state":null,"lag":null,"#,
-            r#""commit":null}],"destinations":[]}"#
+            r#""commit":null,"disk_state":null}],"destinations":[]}"#
         ),
     );
 }

@@ -1,10 +1,10 @@
-//! Free space, at the coordinators and on this machine.
+//! Free space, at the coordinators and on this machine, and coordinators' sick disks.
 
 use std::{env, path::PathBuf};
 
 use cli_base::view::finding::Finding;
 use indicatif::HumanBytes;
-use proto::v1::ClusterStatus;
+use proto::v1::{ClusterStatus, MemberStatus};
 
 /// Less free space gets a warning. A leader refuses new jobs at a quarter of this.
 const LITTLE_BYTES: u64 = 1 << 30;
@@ -22,6 +22,30 @@ pub fn of_coordinators(status: &ClusterStatus) -> Option<Finding> {
         disks,
         "enlarge its volume: a leader with a full disk refuses new jobs",
     )
+}
+
+/// A coordinator's own report that its disk is hung, full or slow.
+pub fn sickness(member: &MemberStatus) -> Option<Finding> {
+    let name = &member.name;
+
+    match member.disk_state.as_str() {
+        "hung" => Some(Finding::wrong(
+            name,
+            "its disk is hung, so it doesn't count towards the quorum",
+            "check its volume; if that doesn't recover, replace the coordinator",
+        )),
+        "full" => Some(Finding::wrong(
+            name,
+            "its disk is almost full, so it refuses new jobs while it leads",
+            "free or add space there: it exits when none is left",
+        )),
+        "slow" => Some(Finding::doubtful(
+            name,
+            "its disk is slow: most syncs take 200 ms or more",
+            "check its volume's IOPS and throughput limits, and what else writes to it",
+        )),
+        _ => None,
+    }
 }
 
 /// The fullest of the disks that Millgrid writes to here.
@@ -60,7 +84,6 @@ fn fullest(
 #[cfg(test)]
 mod tests {
     use cli_base::view::finding::Judgement;
-    use proto::v1::MemberStatus;
 
     use super::*;
 
