@@ -166,7 +166,7 @@ fn a_byte_that_changed_in_the_log_ends_its_replica_with_71() {
 }
 
 #[test]
-fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
+fn a_full_disk_refuses_new_jobs_and_records_what_ends_until_others_can_take_over() {
     let mut grid = Cluster::prepare(NetworkMode::Loopback);
     if !grid.limit_disk("c1", 64) {
         return;
@@ -186,6 +186,8 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     let array = grid.submit_shell(&["--array", "0-1999"], &script);
     let first = grid.submit(&["--request-id", "before", "--hold", "--", "true"]);
 
+    // Without a quorum of others, the leader stays.
+    grid.kill("c3");
     let filler = grid.data("c1").join("filler");
     fill(&filler, 64 << 10);
     until("new jobs are refused", SHORT_TIMEOUT, || {
@@ -202,9 +204,11 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     grid.millgrid(["cancel", &held]).ok();
     submitted(&grid).exits(5);
     assert_eq!(grid.leader(), "c1");
+    assert_eq!(grid.members()[0]["disk_state"], "full");
+
+    grid.start_one("c3");
+    until("it hands over", SHORT_TIMEOUT, || grid.leader() != "c1");
     grid.check_replicas();
-    // A member with room accepts jobs at once.
-    lead(&grid, "c2");
     let second = grid.submit(&["--", "true"]);
     grid.wait_for_state(second, "succeeded", SHORT_TIMEOUT);
 
@@ -212,12 +216,15 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     grid.kill("c1");
     grid.start_one("c1");
     grid.check_replicas();
+    lead(&grid, "c2");
+    grid.kill("c3");
     lead(&grid, "c1");
     submitted(&grid).exits(5);
     fs::remove_file(&filler).unwrap();
     until("new jobs are taken again", SHORT_TIMEOUT, || {
         submitted(&grid).code == 0
     });
+    grid.start_one("c3");
     until("it has a reserve again", SHORT_TIMEOUT, || reserve.exists());
     assert_eq!(
         grid.submit(&["--request-id", "before", "--hold", "--", "true"]),

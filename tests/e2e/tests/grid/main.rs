@@ -39,6 +39,7 @@ mod gpus;
 mod grammar;
 mod health;
 mod history;
+mod hung_disk;
 mod identity;
 mod images;
 mod input;
