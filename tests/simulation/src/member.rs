@@ -39,6 +39,11 @@ pub(crate) struct Member {
     pub(crate) paused_until_us: u64,
     /// The longest time that a sync takes.
     pub(crate) sync_us: u64,
+    /// The disk completes no write before this time.
+    pub(crate) hung_until_us: u64,
+    /// Until this time, every sync takes `crawl_us` longer.
+    pub(crate) crawls_until_us: u64,
+    pub(crate) crawl_us: u64,
     /// The member's clock runs so many thousandths faster.
     pub(crate) drift_permille: i64,
     /// The member's wall clock is ahead by so much.

@@ -34,6 +34,8 @@ pub enum Plant {
     DeadlineForgotten,
     /// A replica that comes back has forgotten for whom it voted.
     VoteLost,
+    /// As in 0.5.0, a leader whose disk hangs keeps leading.
+    HungLeaderStays,
     /// A worker says that a process has ended when it was only told to, so that its room is given away.
     CapacityFreedAtCancel,
     /// Nobody notes on which machine a session is, so that a second one under the same name takes it over.

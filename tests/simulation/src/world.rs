@@ -10,6 +10,7 @@ mod history;
 mod members;
 mod parking;
 mod script;
+mod sick_disks;
 mod spending;
 mod stalls;
 mod watch;
@@ -29,7 +30,7 @@ pub(crate) use self::{
     script::Stopped,
     spending::{PRICE, UNIT_NANOS},
 };
-use self::{script::LeaderKills, watch::Watch};
+use self::{script::LeaderKills, sick_disks::SickDisks, watch::Watch};
 use crate::{
     call::{Calls, Origin, ToCaller, ToLeader},
     client::{Client, Known},
@@ -208,6 +209,8 @@ pub struct World {
     history: blake3::Hasher,
     peer_order: BTreeMap<(usize, usize), u64>,
     peaceful: bool,
+    /// Absent unless this seed has disks that hang or crawl.
+    sick_disks: Option<SickDisks>,
     /// Whether this seed has removals, requeues and an outbox.
     has_extras: bool,
     /// The destination that takes nothing until all other work is done.
@@ -281,6 +284,7 @@ impl World {
             clients,
             has_extras,
             stalled: extras::stalled_in(seed),
+            sick_disks: SickDisks::of(seed, plant),
             has_spending,
             has_features,
             ..Self::of(random, members, workers, workload, plant)
@@ -349,6 +353,7 @@ impl World {
             history: blake3::Hasher::new(),
             peer_order: BTreeMap::new(),
             peaceful: false,
+            sick_disks: None,
             has_extras: false,
             stalled: None,
             throttling_permille: 0,
@@ -508,12 +513,16 @@ impl World {
             && self.segments_are_everywhere()
     }
 
-    /// The time until which the process that an event is for is paused.
+    /// The time until which an event is put off, usually because the process that it is for is paused.
     fn paused_until(&self, event: &Event) -> u64 {
         match event {
-            Event::MemberTick { member, .. }
-            | Event::Synced { member, .. }
+            Event::Synced { member, .. }
             | Event::Stored { member, .. }
+            | Event::Segmental(SegmentEvent::Stored { member, .. }) => {
+                self.members[*member].writes_from_us()
+            }
+            Event::Fault => self.undisturbed_until_us(),
+            Event::MemberTick { member, .. }
             | Event::Digested { member, .. }
             | Event::Answer { member, .. }
             | Event::Report { to: member, .. }
@@ -540,7 +549,6 @@ impl World {
             Event::Think { .. }
             | Event::GiveUp { .. }
             | Event::Ghost { .. }
-            | Event::Fault
             | Event::VoterDies { .. }
             | Event::Restart { .. }
             | Event::PowerOfAll

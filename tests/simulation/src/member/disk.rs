@@ -49,6 +49,29 @@ impl Member {
         self.process.is_some() || self.log.is_some()
     }
 
+    /// Whether the process runs, and no fault affects it or its disk.
+    pub(crate) fn is_well(&self, now_us: u64) -> bool {
+        self.process.is_some()
+            && self.writes_from_us() <= now_us
+            && self.crawls_until_us <= now_us
+            && self.sync_us <= 1_000
+    }
+
+    /// The time before which no write completes, because the process is paused or its disk hangs.
+    pub(crate) fn writes_from_us(&self) -> u64 {
+        self.paused_until_us.max(self.hung_until_us)
+    }
+
+    /// The duration of a sync that begins now.
+    pub(crate) fn draw_sync_us(&self, random: &mut Random, now_us: u64) -> u64 {
+        let crawl_us = if now_us < self.crawls_until_us {
+            self.crawl_us
+        } else {
+            0
+        };
+        20 + random.skewed(self.sync_us) + crawl_us
+    }
+
     /// Ends the process at once. What was not synced stays readable, or with the power vanishes or tears.
     pub(crate) fn crash(&mut self, power: bool, random: &mut Random) {
         if let Some(process) = self.process.take() {

@@ -104,6 +104,7 @@ impl World {
                         break;
                     }
                 }
+                ProcessEffect::Send(message) if self.is_handover_lost(member, &message) => {}
                 ProcessEffect::Send(message) => {
                     let votes = message.kind == VOTE && !message.reject;
                     if votes {
@@ -131,7 +132,7 @@ impl World {
                     );
                 }
                 ProcessEffect::Sync => {
-                    let sync_us = 20 + self.random.skewed(self.members[member].sync_us);
+                    let sync_us = self.members[member].draw_sync_us(&mut self.random, self.now_us);
                     self.after(sync_us, Event::Synced { member, boot });
                 }
                 ProcessEffect::Members(members) => self.members_changed(member, &members),

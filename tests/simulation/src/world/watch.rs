@@ -62,6 +62,7 @@ impl Watch {
 impl World {
     pub(super) fn watch(&mut self) {
         self.after(CHECK_INTERVAL_US, Event::Watch);
+        self.drive_sick_disks();
         let leader = self.calm_leader();
         if leader.is_none() || leader != self.watch.leader {
             self.watch.leader = leader;
@@ -119,11 +120,7 @@ impl World {
 
     /// The leader, if no fault affects any coordinator.
     fn calm_leader(&self) -> Option<(usize, u64, u64)> {
-        let calm = |member: &Member| {
-            member.process.is_some()
-                && member.paused_until_us <= self.now_us
-                && member.sync_us <= 1_000
-        };
+        let calm = |member: &Member| member.is_well(self.now_us);
         if !self.members.iter().all(calm) || !self.network.is_calm_among_members() {
             return None;
         }
