@@ -15,7 +15,7 @@ use proto::v1::{
 
 use crate::{
     jobs::{self, Submitted},
-    kinds::{AT_MOST_ONCE, LABEL, REUSABLE, REUSING, REVISED, STORED},
+    kinds::{AT_MOST_ONCE, LABEL, RETRIED_EXIT_CODE, REUSABLE, REUSING, REVISED, STORED},
     site::{DRAIN, Site},
 };
 
@@ -156,7 +156,10 @@ impl Audit {
             ));
         }
         let has_succeeded = task.state() == TaskState::Succeeded;
-        if !has_succeeded && (kind != AT_MOST_ONCE || task.cause() != Cause::WorkerLost) {
+        let is_workers_fault =
+            task.cause() == Cause::WorkerLost || task.exit_code == Some(RETRIED_EXIT_CODE);
+        let may_fail = kind == AT_MOST_ONCE && is_workers_fault;
+        if !has_succeeded && !may_fail {
             self.failed.push(format!(
                 "{name} is {:?}: {:?} {}",
                 task.state(),

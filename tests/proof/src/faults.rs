@@ -6,12 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use e2e::{COORDINATORS, Outage};
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::{
+    jobs,
     period::Period,
     random::Random,
     site::{RECOVERY, Site, WORKERS},
@@ -28,11 +29,13 @@ pub enum Fault {
     IsolateCoordinator,
     CutOneWay,
     LoseDisk,
+    HangDisk,
     ShiftClock,
     KillAgent,
     KillWorker,
     PauseAgent,
     IsolateWorker,
+    BreakWorker,
     FailS3,
 }
 
@@ -47,8 +50,15 @@ const GROUPS: [&[Fault]; 3] = {
             IsolateCoordinator,
             CutOneWay,
             LoseDisk,
+            HangDisk,
         ],
-        &[KillAgent, KillWorker, PauseAgent, IsolateWorker],
+        &[
+            KillAgent,
+            KillWorker,
+            PauseAgent,
+            IsolateWorker,
+            BreakWorker,
+        ],
         &[ShiftClock, FailS3],
     ]
 };
@@ -62,11 +72,13 @@ impl Fault {
             Self::IsolateCoordinator => "coordinator isolated",
             Self::CutOneWay => "one-way partition",
             Self::LoseDisk => "disk lost",
+            Self::HangDisk => "disk hung",
             Self::ShiftClock => "clock jump",
             Self::KillAgent => "agent killed",
             Self::KillWorker => "worker killed with its tasks",
             Self::PauseAgent => "agent paused",
             Self::IsolateWorker => "worker isolated",
+            Self::BreakWorker => "worker broken",
             Self::FailS3 => "S3 outage",
         }
     }
@@ -123,6 +135,12 @@ pub fn run(
             *counts.entry(*fault).or_default() += 1;
         }
         thread::sleep(span);
+        // An outage of S3 may pause writes, and a wrong clock may refuse the client's certificate.
+        let may_refuse_writes = faults.iter().any(|fault| GROUPS[2].contains(fault));
+        if faults.contains(&Fault::HangDisk) && !may_refuse_writes {
+            jobs::call(site, &["queue", "set", "calls", "--weight", "1"], &[])
+                .context("writes don't resume while one disk hangs")?;
+        }
         faults
             .iter()
             .try_for_each(|fault| heal(site, *fault, targets))?;
@@ -131,6 +149,11 @@ pub fn run(
             .filter(|_| faults.contains(&Fault::LoseDisk))
             .map(|member| &member["id"]);
         status = recovered(site, lost_disk)?;
+
+        // An operator ends the quarantine of a machine that is repaired.
+        if faults.contains(&Fault::BreakWorker) {
+            jobs::call(site, &["worker", "uncordon", targets.worker], &[])?;
+        }
     }
     Ok(counts)
 }
@@ -157,6 +180,7 @@ fn inject(site: &Site, fault: Fault, targets: Targets, random: &mut Random) -> a
             cluster.kill(coordinator);
             fs::remove_dir_all(cluster.data(coordinator))?;
         }
+        Fault::HangDisk => fs::write(site.hung_disk_switch(coordinator), "")?,
         Fault::ShiftClock => {
             let seconds = random.pick(&[5, 90, 3_600, 86_400, 300 * 86_400]);
             site.shift_clock(coordinator, seconds * random.pick(&[-1, 1]))?;
@@ -165,6 +189,7 @@ fn inject(site: &Site, fault: Fault, targets: Targets, random: &mut Random) -> a
         Fault::KillWorker => site.cluster().kill_machine(worker),
         Fault::PauseAgent => site.cluster().signal(worker, Signal::STOP),
         Fault::IsolateWorker => site.cluster().network().split(&[worker], &COORDINATORS),
+        Fault::BreakWorker => fs::write(site.broken_worker_switch(worker)?, "")?,
         Fault::FailS3 => site.relay.set(Some(random.pick(&[
             Outage::Refused,
             Outage::Hanging,
@@ -191,9 +216,11 @@ fn heal(
         Fault::IsolateCoordinator | Fault::CutOneWay | Fault::IsolateWorker => {
             site.cluster().network().heal()
         }
+        Fault::HangDisk => fs::remove_file(site.hung_disk_switch(coordinator))?,
         Fault::ShiftClock => site.shift_clock(coordinator, 0)?,
         Fault::KillAgent | Fault::KillWorker => site.cluster().start_one(worker),
         Fault::PauseAgent => site.cluster().signal(worker, Signal::CONT),
+        Fault::BreakWorker => fs::remove_file(site.broken_worker_switch(worker)?)?,
         Fault::FailS3 => site.relay.set(None),
     }
     Ok(())

@@ -42,9 +42,10 @@ pub struct Programs {
 /// Creates the files, queues, price, budget and schedule that the jobs need.
 pub fn prepare(site: &Site) -> anyhow::Result<()> {
     site.s3.put("input", "given\n");
-    for directory in ["due", "locks", "project"] {
+    for directory in ["broken", "due", "locks", "project"] {
         fs::create_dir(site.work.join(directory))?;
     }
+    fs::write(site.work.join("victims"), "")?;
     fs::write(site.work.join("project/file"), "shipped\n")?;
     fs::write(site.work.join("secrets/word"), "hidden\n")?;
     fs::write(
@@ -233,7 +234,7 @@ fn job(site: &Site, kind: &str, script: &str) -> Vec<String> {
     } else {
         "--out=out=s3://dev/out/{job}/{index}/"
     };
-    [
+    let arguments = [
         &label,
         &env,
         out,
@@ -245,8 +246,22 @@ fn job(site: &Site, kind: &str, script: &str) -> Vec<String> {
         "-c",
         &script,
     ]
-    .map(str::to_owned)
-    .to_vec()
+    .map(str::to_owned);
+
+    [retry_options(kind), arguments.to_vec()].concat()
+}
+
+/// Enough retries to outlast a broken worker, to which a multi-node job may return every time.
+fn retry_options(kind: &str) -> Vec<String> {
+    if kind == kinds::AT_MOST_ONCE {
+        return Vec::new();
+    }
+
+    vec![
+        "--retries=20".to_owned(),
+        "--backoff=1s..8s".to_owned(),
+        format!("--retry-on=exit_code={}", kinds::RETRIED_EXIT_CODE),
+    ]
 }
 
 /// Repeats a command until it succeeds, and returns its output. It fails while the grid is away, and an upload while S3 is.

@@ -3,6 +3,9 @@
 /// The label that names a job's kind.
 pub const LABEL: &str = "kind";
 
+/// The exit code of a script on a broken worker. No other failure is retried.
+pub const RETRIED_EXIT_CODE: i32 = 99;
+
 pub const AT_MOST_ONCE: &str = "at-most-once";
 /// Runs until its `--max-cost` stops it, and succeeds once that is lifted.
 pub const COST_LIMITED: &str = "cost-limited";
@@ -39,7 +42,7 @@ pub const KINDS: [Kind; 20] = [
     },
     Kind {
         name: "parent",
-        options: &["--retries", "1", "--backoff", "1s..1s"],
+        options: &[],
         script: include_str!("parent.sh"),
     },
     Kind {
@@ -75,8 +78,8 @@ pub const KINDS: [Kind; 20] = [
     },
     Kind {
         name: "retried",
-        options: &["--retries", "1", "--backoff", "1s..1s"],
-        script: "[ {attempt} != 1 ]",
+        options: &[],
+        script: "[ {attempt} != 1 ] || exit 99",
     },
     Kind {
         name: "checkpointed",

@@ -113,6 +113,8 @@ fn run(site: &Site, options: &Options) -> anyhow::Result<()> {
         audit.tasks,
         counted(&audit.attempts)
     );
+    let victims = fs::read_to_string(site.work.join("victims"))?;
+    println!("attempts on broken workers: {}", victims.lines().count());
     for (feature, count) in &audit.features {
         println!("{feature}: {count}");
         audit.failed.extend(

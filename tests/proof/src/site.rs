@@ -1,4 +1,5 @@
-//! The grid under test: each program in its own network namespace, with an S3 that can fail and clocks that can jump.
+//! The grid under test: each program in its own network namespace, with an S3 that can fail, clocks that can jump
+//! and disks that can hang.
 
 use std::{
     fs::{self, File},
@@ -66,7 +67,7 @@ impl<'s3> Site<'s3> {
         fs::create_dir(&secrets)?;
         cluster.set_all("SECRETS_DIR", &secrets.to_string_lossy());
         let destinations = Destinations::start(&mut cluster, &secrets, has_accounting)?;
-        prepare_clocks(&mut cluster)?;
+        preload_faults(&mut cluster)?;
         cluster.start();
         WORKERS[1..]
             .iter()
@@ -141,6 +142,20 @@ impl<'s3> Site<'s3> {
             .open(shift_file(&self.cluster(), name))?;
         Ok(file.write_all_at(&seconds.to_ne_bytes(), 0)?)
     }
+
+    /// The file that keeps a coordinator's syncs from returning while it exists.
+    pub fn hung_disk_switch(&self, name: &str) -> PathBuf {
+        hang_switch(&self.cluster(), name)
+    }
+
+    /// The file that fails every script on a worker while it exists. Scripts know their worker by its network namespace.
+    pub fn broken_worker_switch(&self, name: &str) -> anyhow::Result<PathBuf> {
+        let namespace = self
+            .cluster()
+            .network()
+            .on(name, || fs::read_link("/proc/thread-self/ns/net"))?;
+        Ok(self.work.join("broken").join(namespace))
+    }
 }
 
 /// A thread's result. Its panic continues here.
@@ -150,10 +165,14 @@ pub fn joined<T>(thread: ScopedJoinHandle<T>) -> T {
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-fn prepare_clocks(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let source = cluster.folder().join("clock.c");
-    let library = cluster.folder().join("clock.so");
-    fs::write(&source, include_str!("clock.c"))?;
+/// Gives the coordinators the library that shifts their clocks and hangs their syncs.
+fn preload_faults(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let source = cluster.folder().join("faults.c");
+    let library = cluster.folder().join("faults.so");
+    fs::write(
+        &source,
+        concat!(include_str!("clock.c"), include_str!("sync.c")),
+    )?;
     let compiled = Command::new("cc")
         .args(["-shared", "-fPIC", "-o"])
         .args([&library, &source])
@@ -165,8 +184,15 @@ fn prepare_clocks(cluster: &mut Cluster) -> anyhow::Result<()> {
         fs::write(&file, 0_i64.to_ne_bytes())?;
         cluster.set(name, "LD_PRELOAD", library.display().to_string());
         cluster.set(name, "CLOCK_SHIFT", file.display().to_string());
+
+        let switch = hang_switch(cluster, name);
+        cluster.set(name, "SYNC_HANGS_WHILE", switch.display().to_string());
     }
     Ok(())
+}
+
+fn hang_switch(cluster: &Cluster, name: &str) -> PathBuf {
+    cluster.folder().join(format!("{name}.hung"))
 }
 
 fn shift_file(cluster: &Cluster, name: &str) -> PathBuf {

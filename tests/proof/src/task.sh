@@ -4,3 +4,5 @@ exec 9>"$PROOF/locks/$MILLGRID_JOB_ID.$MILLGRID_TASK_INDEX"
 flock -n 9 && alone=alone || alone=overlaps
 echo "$attempt $alone" >>"$PROOF/journal"
 echo "$attempt" >out
+# On a broken worker it fails, with the one exit code that is retried.
+if [ -e "$PROOF/broken/$(readlink /proc/self/ns/net)" ]; then echo "$attempt" >>"$PROOF/victims"; exit 99; fi
