@@ -49,6 +49,7 @@ const RELEASE: Programs = Programs::Named(&[
 ]);
 const SIMULATOR: Programs = Programs::Named(&["simulation"]);
 
+const BINDFS: (&str, &str) = ("bindfs", "bindfs");
 const IP: (&str, &str) = ("ip", "iproute2");
 const NPM: (&str, &str) = ("npm", "npm");
 const PODMAN: (&str, &str) = ("podman", "podman");
@@ -108,7 +109,17 @@ pub const STEPS: &[TestStep] = &[
     tests("e2e", Lane::SecondForeground, e2e::run)
         .with_programs(GRID)
         .with_tests(e2e::is_grid)
-        .needs(&[IP, NPM, PODMAN, RUNC, e2e::POSTGRES, TMUX, CURL, OPENSSL]),
+        .needs(&[
+            BINDFS,
+            IP,
+            NPM,
+            PODMAN,
+            RUNC,
+            e2e::POSTGRES,
+            TMUX,
+            CURL,
+            OPENSSL,
+        ]),
     // It reads the Python package's generated modules, which a test of `python` writes again.
     checks("compat", Lane::SecondForeground, compat::run).with_programs(RELEASE),
     tests("ui", Lane::SecondForeground, ui::run)
@@ -117,7 +128,7 @@ pub const STEPS: &[TestStep] = &[
     tests("integration", Lane::SecondForeground, units::integration)
         .with_programs(GRID)
         .with_tests(units::starts_processes)
-        .needs(&[IP, NPM, LVM, XFS]),
+        .needs(&[BINDFS, IP, NPM, LVM, XFS]),
     tests("docs", Lane::Background, docs::run)
         .with_programs(GRID)
         .needs(&[("node", "nodejs")]),
@@ -143,6 +154,7 @@ pub const SOAK: &[TestStep] = &[
         .with_programs(RELEASE)
         .with_tests(e2e::is_soak)
         .needs(&[
+            BINDFS,
             IP,
             PODMAN,
             RUNC,
@@ -178,6 +190,7 @@ pub const SOAK: &[TestStep] = &[
         .with_programs(GRID)
         .with_tests(soak_list::can_list)
         .needs(&[
+            BINDFS,
             IP,
             NPM,
             PODMAN,
