@@ -3,7 +3,7 @@
 use crate::v1::{Archive, JobSpec};
 
 /// The label of workers that support archives and Python environments; its value is `on`.
-pub const LABEL: &str = "archives";
+pub const LABEL: &str = crate::capabilities::ARCHIVES.label;
 /// The prefix of all archives, below the grid's own prefix.
 pub const PREFIX: &str = "archives/";
 /// The `path` of a job's project.

@@ -3,7 +3,7 @@
 use crate::v1::JobSpec;
 
 /// The label that is `on` for workers that can run nodes. A multi-node job is constrained to them.
-pub const LABEL: &str = "multi_node";
+pub const LABEL: &str = crate::capabilities::MULTI_NODE.label;
 /// Workers with the same value of this label count as one zone, whatever their label `zone` is.
 pub const ZONE_LABEL: &str = "multi_node_zone";
 /// The placeholder for the IP address of node 0. It has a value only in the variables of a multi-node job.

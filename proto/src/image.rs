@@ -5,7 +5,7 @@ use std::fmt;
 use crate::v1;
 
 /// The label that is `on` for workers that can run images. A job with an image is constrained to them.
-pub const LABEL: &str = "images";
+pub const LABEL: &str = crate::capabilities::IMAGES.label;
 /// The hint shown with a malformed reference.
 pub const HINT: &str = "write [REGISTRY/]NAME, s3://BUCKET/FOLDER or oci:/FOLDER, each with an optional :TAG or @sha256:HEX";
 

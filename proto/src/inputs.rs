@@ -4,7 +4,7 @@
 use crate::v1::{Archive, JobSpec};
 
 /// The label of workers that stage these inputs; its value is `on`.
-pub const LABEL: &str = "task_inputs";
+pub const LABEL: &str = crate::capabilities::TASK_INPUTS.label;
 /// The beginning of a source that is a job's table of rows.
 pub const ROWS_SCHEME: &str = "rows:";
 /// The beginning of a source that is an output of a job.

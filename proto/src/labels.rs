@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits;
+use crate::{capabilities, limits};
 
 /// The label that is `on` if a worker's tasks run in the sandbox.
-pub const SANDBOX: &str = "sandbox";
+pub const SANDBOX: &str = capabilities::SANDBOX.label;
 
 /// Bytes of all labels in a certificate, which travels with every handshake and every relayed call.
 const CERTIFIED_BYTES: usize = 2 << 10;
@@ -13,18 +13,11 @@ const CERTIFIED_BYTES: usize = 2 << 10;
 /// Facts that differ between the machines of one token, and that only the machine knows.
 const FACTS: &[&str] = &[
     "architecture",
-    "archives",
     "gpu_model",
-    "images",
     "instance_type",
     "lifecycle",
     "machine",
-    "multi_node",
     "python",
-    "results",
-    SANDBOX,
-    crate::stall::LABEL,
-    "task_inputs",
     "zone",
 ];
 
@@ -32,6 +25,7 @@ const FACTS: &[&str] = &[
 pub fn is_self_reported(name: &str) -> bool {
     // A worker that names a queue only gets fewer tasks.
     FACTS.contains(&name)
+        || capabilities::ALL.iter().any(|one| one.label == name)
         || name.starts_with("sandbox_")
         || name.starts_with(crate::mounts::LABEL_PREFIX)
         || name == "millgrid/queue"

@@ -16,6 +16,7 @@
 
 pub mod archives;
 pub mod budget;
+pub mod capabilities;
 #[cfg(feature = "grpc")]
 pub mod codec;
 pub mod constraint;

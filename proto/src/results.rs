@@ -3,7 +3,7 @@
 use crate::v1::Revision;
 
 /// The label of workers that support the job fields of rules version 9; its value is `on`.
-pub const LABEL: &str = "results";
+pub const LABEL: &str = crate::capabilities::RESULTS.label;
 /// The prefix of the attempts' provenance records, below the grid's own prefix.
 pub const PROVENANCE: &str = "manifests/inputs/";
 /// The prefix of published results, below the grid's own prefix.

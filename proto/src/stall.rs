@@ -2,9 +2,8 @@
 
 use crate::v1::JobSpec;
 
-/// The label of workers that enforce stall limits; its value is `on`. It also stands for the other abilities of the same
-/// release: terminals and discarded checkpoints.
-pub const LABEL: &str = "stall";
+/// The label of workers that enforce stall limits; its value is `on`.
+pub const LABEL: &str = crate::capabilities::STALL.label;
 /// The shortest stall limit. Workers check their tasks' output once a second.
 pub const MIN_LIMIT_MS: u64 = 1_000;
 /// The most silent nodes that one renewal names.

@@ -28,7 +28,11 @@
 //!   Faults of workers' GPUs, and each attempt's use of its GPUs. Stall limits, the provenance of results, and dependencies
 //!   on any end but success. Exits that free a slot during the upload, and budget stops that no change of prices postpones.
 
-use proto::{ErrorReason, internal::RaiseRules};
+use proto::{
+    ErrorReason,
+    capabilities::{self, Capability},
+    internal::RaiseRules,
+};
 
 use crate::{Outcome, Rejection, State, apply::Transition, limits};
 
@@ -108,8 +112,6 @@ pub enum Feature {
     WorkerNames,
     /// New jobs publish directories and execute bits, and outputs that tasks overwrite are counted.
     CompleteOutputs,
-    /// The label `archives` of a session follows the release of its agent.
-    ArchivesLabel,
     /// Multi-node jobs.
     Gangs,
     /// Queues have tiers and GPU limits, and tasks may be evicted or requeued.
@@ -125,8 +127,6 @@ pub enum Feature {
     MemoryLimit,
     /// A retry may change a job's spec and time limit, and each attempt records the job's revision.
     Revisions,
-    /// The label `results` of a session follows the release of its agent.
-    ResultsLabel,
     /// Pools fetch prices and share limits, and a machine remembers the jobs for which it was chosen.
     MachineChoice,
     /// Running attempts are metered, and budgets and cost limits bound the spending.
@@ -152,8 +152,8 @@ pub enum Feature {
     BoundedOverruns,
     /// A job may ask for the exit code of its main process, even if it was stopped or lost a child for lack of memory.
     OwnExitCodes,
-    /// Inputs may be a job's table of rows or a task's own local files, and the label `task_inputs` of a session follows
-    /// the release of its agent. A reused task names the index whose outputs it took.
+    /// Inputs may be a job's table of rows or a task's own local files.
+    /// A reused task names the index whose outputs it took.
     TaskInputs,
     /// A lease's age counts from when it gets capacity, and a cancel of unstarted tasks stops those that 0.4.0 has parked.
     Parking,
@@ -171,7 +171,7 @@ pub enum Feature {
     GpuFaults,
     /// An attempt keeps its use of its GPUs.
     GpuUsage,
-    /// Attempts may end as `stalled`, and the label `stall` of a session follows the release of its agent.
+    /// Attempts may end as `stalled`.
     Stalls,
     /// A change of prices or budgets doesn't postpone the search for tasks that overrun a spent budget.
     TimelyBudgetStops,
@@ -210,8 +210,7 @@ impl Feature {
             | Self::WorkerNames
             | Self::CompleteOutputs
             | Self::Preemption
-            | Self::Gangs
-            | Self::ArchivesLabel => 8,
+            | Self::Gangs => 8,
             Self::Reservations
             | Self::TighterStops
             | Self::PatientSchedules
@@ -220,8 +219,7 @@ impl Feature {
             | Self::Revisions
             | Self::Budgets
             | Self::BatchJobs
-            | Self::Destinations
-            | Self::ResultsLabel => 9,
+            | Self::Destinations => 9,
             Self::AttemptResults
             | Self::OneAdmission
             | Self::ExactLimits
@@ -254,6 +252,11 @@ impl State {
     /// Whether the active rules have this feature.
     pub fn has(&self, feature: Feature) -> bool {
         self.rules >= feature.since()
+    }
+
+    /// Whether the active rules know a capability of workers.
+    pub fn knows(&self, capability: &Capability) -> bool {
+        self.rules >= capability.rules
     }
 
     /// Whether a job with this encoded spec is written in the syntax of rules 2. The job may be in the history.
@@ -311,14 +314,8 @@ impl Transition<'_> {
         if raise.version == Feature::Reservations.since() {
             self.state.migrate_reservations();
         }
-        if raise.version == Feature::ResultsLabel.since() {
-            self.state.expect_upgraded_workers(proto::results::LABEL);
-        }
-        if raise.version == Feature::TaskInputs.since() {
-            self.state.expect_upgraded_workers(proto::inputs::LABEL);
-        }
-        if raise.version == Feature::Stalls.since() {
-            self.state.expect_upgraded_workers(proto::stall::LABEL);
+        for capability in expected_from(raise.version) {
+            self.state.expect_upgraded_workers(capability.label);
         }
         if raise.version == Feature::GpuFaults.since() {
             self.state.expect_declared_gpus();
@@ -328,4 +325,10 @@ impl Transition<'_> {
         }
         Outcome::Nothing
     }
+}
+
+/// The capabilities that pools begin to expect of their next workers when the rules rise to this version.
+fn expected_from(version: u32) -> impl Iterator<Item = &'static Capability> {
+    // The raise to rules 8 leaves pools as they are.
+    capabilities::built_in().filter(move |capability| capability.rules == version && version > 8)
 }

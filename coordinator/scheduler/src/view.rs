@@ -91,14 +91,6 @@ pub struct SessionView {
     pub draining: bool,
     /// Whether the worker's machine is known.
     pub on_machine: bool,
-    /// Whether the session has the label `archives`.
-    pub has_archives: bool,
-    /// Whether the session has the label `results`.
-    pub has_results: bool,
-    /// Whether the session has the label `task_inputs`.
-    pub has_task_inputs: bool,
-    /// Whether the session has the label `stall`.
-    pub has_stall: bool,
     /// The worker's full disk, as it was noted last.
     pub full_disk: Option<Arc<str>>,
     /// The fault of the worker's GPUs, as it was noted last.

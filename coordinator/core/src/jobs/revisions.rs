@@ -6,6 +6,7 @@ use bytes::Bytes;
 use proto::{
     ErrorReason,
     archives::PROJECT_PATH,
+    capabilities::Submission,
     image::{Location, Reference},
     internal::{JobSubmission, OrdinalRange, Refusal, RetryTasks, SpecChange, command::Command},
     legacy,
@@ -154,10 +155,13 @@ fn admit(
     let encoded = encode_revision(state, job, &spec);
     let mut checked = admit_as_submit(context, origin, job, &encoded)?;
 
-    submission::require_label(&mut checked, proto::results::LABEL);
-    if !spec.discarded_checkpoints.is_empty() {
-        submission::require_label(&mut checked, proto::stall::LABEL);
-    }
+    // The checks of a submit have dealt with the inputs.
+    let revised = Submission {
+        spec: &spec,
+        reads_results: false,
+        is_revised: true,
+    };
+    revised.constrain(&mut checked.constraints);
 
     Ok(Some(SpecChange {
         base_revision: state.current_revision(job),

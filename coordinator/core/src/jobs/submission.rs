@@ -5,7 +5,6 @@ mod durations;
 mod files;
 mod gang;
 mod image;
-mod label;
 mod mounts;
 mod path;
 mod project;
@@ -16,6 +15,7 @@ mod texts;
 use bytes::Bytes;
 use proto::{
     ErrorReason,
+    capabilities::Submission,
     constraint::WORKER_LABEL,
     internal::{Dependency, JobSubmission, Refusal, dependency::On},
     legacy, limits,
@@ -25,8 +25,8 @@ use proto::{
 };
 use scheduler::{Feature, State};
 
+pub(crate) use self::durations::duration_ms;
 use self::durations::{backoff_range_ms, check_stall, span, time_limit};
-pub(crate) use self::{durations::duration_ms, label::require_label};
 use crate::{
     auth::authorization,
     calls::CallOrigin,
@@ -68,28 +68,15 @@ pub(crate) fn admit_any_size(
     spec.discarded_checkpoints.clear();
     spec.current_staging = uses_current_staging(state, &spec);
     let needs_syntax_marker = is_ambiguous_under_old_rules(state, &spec);
-    let has_terminal = spec.terminal.is_some();
     let pins = archives::pins(owner, &spec);
     results::fill_prefixes(context.settings(), owner, &mut spec)?;
-    let needs_current_worker = needs_current_worker(state, &spec);
-    let has_task_inputs = spec.task_files.is_some() || spec.reads_rows();
-    let has_stall_limit = spec.stall.is_some();
     let not_before_ms = delay::not_before_ms(spec.not_before.take(), context.wall_ms())?;
 
-    let mut job = read(spec, &context.settings().grid_prefix, origin, effort)?;
+    let mut job = read(spec, state, &context.settings().grid_prefix, origin, effort)?;
 
     job.not_before_ms = not_before_ms;
     archives::hide_pins(state, &mut job.blobs);
     job.blobs.extend(pins);
-    if needs_current_worker {
-        require_label(&mut job, proto::results::LABEL);
-    }
-    if has_task_inputs {
-        require_label(&mut job, proto::inputs::LABEL);
-    }
-    if has_stall_limit || has_terminal {
-        require_label(&mut job, proto::stall::LABEL);
-    }
     if needs_syntax_marker {
         mark_current_syntax(&mut job);
     }
@@ -154,14 +141,6 @@ fn mark_current_syntax(job: &mut JobSubmission) {
     job.spec = marked.into();
 }
 
-/// Whether a worker of an older release would run the job wrongly.
-fn needs_current_worker(state: &State, spec: &JobSpec) -> bool {
-    results::needs_current_worker(state, spec)
-        || project::needs_current_worker(spec)
-        || image::needs_current_worker(spec)
-        || gang::needs_current_worker(spec)
-}
-
 /// Refuses resources that no pool's workers could ever offer. Anything passes while the largest workers are unknown.
 pub(crate) fn check_feasible(
     context: &Context,
@@ -187,10 +166,11 @@ pub(crate) fn check_feasible(
     })
 }
 
-/// Checks what can be checked without the state, and takes the spec apart. No job may use objects below `grid_prefix`.
+/// Checks a spec, and takes it apart. No job may use objects below `grid_prefix`.
 /// `effort` is a budget that all jobs of a request share.
 pub(crate) fn read(
     mut spec: JobSpec,
+    state: &State,
     grid_prefix: &str,
     origin: Option<&CallOrigin>,
     effort: &mut Effort,
@@ -213,7 +193,7 @@ pub(crate) fn read(
     texts::check_placeholders(&spec)?;
     let mount_constraints = mounts::check(&spec)?;
     gang::check(&spec)?;
-    let image_constraint = image::check(&spec, grid_prefix)?;
+    image::check(&spec, grid_prefix)?;
     project::check(&spec, grid_prefix)?;
     files::check(&spec, grid_prefix)?;
     if spec.reuse {
@@ -223,10 +203,14 @@ pub(crate) fn read(
     files::check_fork_server(&spec)?;
 
     let mut job = take_scheduling_fields(&mut spec, effort)?;
-    job.constraints.extend(image_constraint);
-    job.constraints.extend(mount_constraints);
-    job.constraints.extend(project::worker_constraint(&spec));
+    let submission = Submission {
+        spec: &spec,
+        reads_results: results::are_read_by(state, &spec),
+        is_revised: false,
+    };
     job.constraints.extend(legacy::worker_constraint(&spec));
+    submission.constrain(&mut job.constraints);
+    job.constraints.extend(mount_constraints);
 
     let ready_time_ms = duration_ms(spec.ready_time.as_ref(), "ready_time")?;
     gang::add_settings(&spec, ready_time_ms, &mut job);
@@ -454,6 +438,7 @@ mod tests {
         };
         let field = read(
             spec,
+            &State::new(),
             "s3://dev/.millgrid/",
             None,
             &mut Effort::of_a_request(),
@@ -487,6 +472,7 @@ mod tests {
             };
             let taken = read(
                 spec,
+                &State::new(),
                 "s3://dev/.millgrid/",
                 None,
                 &mut Effort::of_a_request(),

@@ -81,7 +81,7 @@ impl Execs {
         if port > 0
             && !sessions
                 .build(session)
-                .is_some_and(|build| build.has_results)
+                .is_some_and(|build| build.has(&proto::capabilities::RESULTS))
         {
             let message = format!("the worker of {target} is too old to forward ports");
             return Err(refusal(

@@ -77,17 +77,8 @@ impl State {
     pub(crate) fn admit_note(&self, note: &NoteWorker) -> Result<(), Rejection> {
         self.admit_for_session(note.session)?;
 
-        if note.archives.is_some() {
-            self.admit_since(Feature::ArchivesLabel.since())?;
-        }
-        if note.results.is_some() {
-            self.admit_since(Feature::ResultsLabel.since())?;
-        }
-        if note.task_inputs.is_some() {
-            self.admit_since(Feature::TaskInputs.since())?;
-        }
-        if note.stall.is_some() {
-            self.admit_since(Feature::Stalls.since())?;
+        for (capability, _) in note.capabilities() {
+            self.admit_since(capability.rules)?;
         }
         if note.gpu_fault.is_some() {
             self.admit_since(Feature::GpuFaults.since())?;
@@ -377,17 +368,8 @@ impl Transition<'_> {
         {
             Arc::make_mut(&mut session.descriptor).machine = Some(machine.clone());
         }
-        if let Some(is_supported) = note.archives {
-            set_feature_label(session, proto::archives::LABEL, is_supported);
-        }
-        if let Some(is_supported) = note.results {
-            set_feature_label(session, proto::results::LABEL, is_supported);
-        }
-        if let Some(is_supported) = note.task_inputs {
-            set_feature_label(session, proto::inputs::LABEL, is_supported);
-        }
-        if let Some(is_supported) = note.stall {
-            set_feature_label(session, proto::stall::LABEL, is_supported);
+        for (capability, is_supported) in note.capabilities() {
+            set_feature_label(session, capability.label, is_supported);
         }
         if let Some(fault) = &note.gpu_fault {
             Arc::make_mut(&mut session.descriptor).gpu_fault = noted_problem(fault);
@@ -399,9 +381,7 @@ impl Transition<'_> {
         session.full_disk = full_disk;
         session.rival = rival;
 
-        let sets_labels = [note.archives, note.results, note.task_inputs, note.stall]
-            .iter()
-            .any(Option::is_some);
+        let sets_labels = note.capabilities().next().is_some();
         if changes_problems || sets_labels || note.gpu_fault.is_some() {
             self.announce_session_change(note.session);
         }

@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use imbl::OrdMap;
 use proto::{
+    capabilities::{self, Capability},
     internal::{OpenSession, PoolDeclaration, SetPool},
     v1::SharedLimit,
 };
@@ -266,16 +267,7 @@ impl Pool {
         let mut labels = (*group.labels).clone();
         if labels.is_empty() {
             // No worker of the group was seen yet. A job that needs one of these features must be able to start the first.
-            let features = [
-                proto::image::LABEL,
-                proto::archives::LABEL,
-                proto::results::LABEL,
-                proto::inputs::LABEL,
-                proto::stall::LABEL,
-                proto::gang::LABEL,
-            ];
-            labels.extend(features.map(|name| (name.to_owned(), "on".to_owned())));
-            labels.insert(proto::labels::SANDBOX.to_owned(), "on".to_owned());
+            labels.extend(capabilities::ALL.iter().map(Capability::label_on));
             if !self
                 .labels
                 .keys()

@@ -202,6 +202,12 @@ impl State {
             .map(|session| session_view(id, session))
     }
 
+    /// Whether a session lives, and its worker has a label.
+    pub fn session_has_label(&self, id: u64, label: &str) -> bool {
+        let session = self.sessions.get(&id);
+        session.is_some_and(|session| session.descriptor.labels.contains_key(label))
+    }
+
     /// A session's current instructions: its leases, those among them that are to be stopped, and its publications. By
     /// job and task; the grant of an attempt stands before its kill.
     pub fn instructions_of(&self, session: u64) -> Vec<Instruction> {
@@ -355,16 +361,6 @@ fn session_view(id: u64, session: &Session) -> SessionView {
         silent_since_ms: session.silent_since_ms,
         draining: !session.accepts(),
         on_machine: session.descriptor.machine.is_some(),
-        has_archives: session
-            .descriptor
-            .labels
-            .contains_key(proto::archives::LABEL),
-        has_results: session
-            .descriptor
-            .labels
-            .contains_key(proto::results::LABEL),
-        has_task_inputs: session.descriptor.labels.contains_key(proto::inputs::LABEL),
-        has_stall: session.descriptor.labels.contains_key(proto::stall::LABEL),
         full_disk: session.full_disk.clone(),
         gpu_fault: session.descriptor.gpu_fault.clone(),
         rival: session.rival.clone(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::{
+    capabilities::{self, Capability},
     internal::PoolDeclaration,
     limits,
     v1::{Capacity, MachinePrice, SharedLimit},
@@ -98,16 +99,7 @@ pub fn parse(
         *roles = all.roles;
     }
     // As for a pool that was made by hand, a job that needs one of these features must be able to start the first machine.
-    let mut labels = BTreeMap::from(
-        [
-            proto::image::LABEL,
-            proto::archives::LABEL,
-            proto::results::LABEL,
-            proto::inputs::LABEL,
-            proto::stall::LABEL,
-        ]
-        .map(|name| (name.to_owned(), "on".to_owned())),
-    );
+    let mut labels = BTreeMap::from_iter(capabilities::usual().map(Capability::label_on));
     labels.extend(
         json.expected_labels
             .into_iter()
@@ -175,18 +167,10 @@ mod tests {
             (pool.machine, pool.prices[0].micros_an_hour),
             (Some(machine), 1_006_000)
         );
-        assert_eq!(
-            pool.labels.keys().collect::<Vec<_>>(),
-            [
-                "archives",
-                "gpu_model",
-                "images",
-                "results",
-                "stall",
-                "task_inputs",
-                "team"
-            ]
-        );
+        let mut labels = vec!["gpu_model", "images", "team"];
+        labels.extend(capabilities::built_in().map(|capability| capability.label));
+        labels.sort_unstable();
+        assert_eq!(pool.labels.keys().collect::<Vec<_>>(), labels);
         assert_eq!((roles[0].pool.as_str(), roles[0].labels.len()), ("gpu", 1));
         assert_eq!(
             (pool.auto_prices, pool.shared_limit.unwrap().max_cpus),

@@ -6,7 +6,6 @@ use proto::{
     v1::{IndexRange, JobSpec, Launch, NodeOverride},
 };
 
-use super::label::require_label;
 use crate::refusal::invalid;
 
 /// Refuses options that only a multi-node job may have, and those that it may not.
@@ -100,13 +99,6 @@ fn check_overrides(spec: &JobSpec) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Whether the job has a setting of its nodes that older workers would ignore.
-pub(super) fn needs_current_worker(spec: &JobSpec) -> bool {
-    let names_main =
-        |text: &String| proto::template::placeholders(text).contains(&proto::gang::MAIN_ADDRESS);
-    spec.nodes > 0 && (!spec.node_overrides.is_empty() || spec.env.values().any(names_main))
-}
-
 /// Adds the settings of a multi-node job to its submission.
 pub(super) fn add_settings(spec: &JobSpec, ready_time_ms: Option<u64>, job: &mut JobSubmission) {
     if spec.nodes == 0 {
@@ -120,10 +112,6 @@ pub(super) fn add_settings(spec: &JobSpec, ready_time_ms: Option<u64>, job: &mut
         last: u64::from(spec.nodes) - 1,
         step: 1,
     }];
-    // A session's labels outlast a rollback of its agent, except `archives`, which came with the same release as nodes.
-    for label in [proto::gang::LABEL, proto::archives::LABEL] {
-        require_label(job, label);
-    }
 }
 
 fn first_of(given: impl IntoIterator<Item = (&'static str, bool)>) -> Option<&'static str> {

@@ -4,17 +4,16 @@ use proto::{
     image::{self, Location, Reference},
     internal::Refusal,
     secrets,
-    v1::{Constraint, JobSpec},
+    v1::JobSpec,
 };
 
 use super::path::check_place;
 use crate::refusal::invalid;
 
-/// Checks the job's image, if it has one, and returns the constraint that keeps the job from workers that can't run it.
-/// Workers of an older release, which would run the command without the image, lack the label too.
-pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<Option<Constraint>, Refusal> {
+/// Checks the job's image, if it has one.
+pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<(), Refusal> {
     let Some(image) = &spec.image else {
-        return Ok(None);
+        return Ok(());
     };
 
     let reference =
@@ -34,11 +33,7 @@ pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<Option<Constrai
         return Err(invalid("entrypoint", "it has a zero byte", "remove it"));
     }
 
-    Ok(Some(Constraint {
-        label: image::LABEL.to_owned(),
-        values: vec!["on".to_owned()],
-        ..Constraint::default()
-    }))
+    Ok(())
 }
 
 /// Checks the source of the credentials for an image at this location.
@@ -53,14 +48,4 @@ fn check_secret(source: &str, location: &Location) -> Result<(), Refusal> {
         return Err(invalid("image_secret", message, "leave it out"));
     }
     Ok(())
-}
-
-/// Whether the job has a setting of its container that older workers would ignore.
-pub(super) fn needs_current_worker(spec: &JobSpec) -> bool {
-    !spec.mounts.is_empty()
-        || spec.shm_mib > 0
-        || spec
-            .image
-            .as_ref()
-            .is_some_and(|image| image.start_in_workdir)
 }

@@ -1,10 +1,10 @@
 //! The archives and the Python environment of a job: checked at the submit, and unpacked and built by workers.
 
 use proto::{
-    archives::{LABEL, PROJECT_PATH},
+    archives::PROJECT_PATH,
     internal::Refusal,
-    limits, task_id, template,
-    v1::{Archive, ArchiveFormat, Constraint, JobSpec, PythonEnvironment, TaskFiles},
+    limits, template,
+    v1::{Archive, ArchiveFormat, JobSpec, PythonEnvironment, TaskFiles},
 };
 
 use super::path::check_path;
@@ -13,39 +13,6 @@ use crate::{jobs::archives, refusal::invalid};
 const ENVIRONMENT: &str = "python_environment";
 /// The most extras of an environment, and the most groups.
 const MAX_SELECTIONS: usize = 64;
-
-/// The constraint that keeps a job from older workers, which would ignore its archives and its environment. The same
-/// workers don't know the placeholder `{task.id}`.
-pub(super) fn worker_constraint(spec: &JobSpec) -> Option<Constraint> {
-    let inputs = spec
-        .inputs
-        .iter()
-        .flat_map(|input| [&input.source, &input.path]);
-    let outputs = spec
-        .outputs
-        .iter()
-        .flat_map(|output| [&output.glob, &output.prefix]);
-    let mut templates = spec
-        .command
-        .iter()
-        .chain(spec.env.values())
-        .chain(inputs)
-        .chain(outputs);
-    let is_too_new = !spec.archives.is_empty()
-        || spec.python_environment.is_some()
-        || templates.any(|text| template::placeholders(text).contains(&task_id::PLACEHOLDER));
-    is_too_new.then(|| Constraint {
-        label: LABEL.to_owned(),
-        values: vec!["on".to_owned()],
-        ..Constraint::default()
-    })
-}
-
-/// Whether the job's environment has a field of rules 9, without which an older worker would build another one.
-pub(crate) fn needs_current_worker(spec: &JobSpec) -> bool {
-    let is_new = |one: &PythonEnvironment| selections(one).next().is_some() || !is_built_by_uv(one);
-    spec.python_environment.as_ref().is_some_and(is_new)
-}
 
 pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<(), Refusal> {
     if spec.archives.len() > limits::ARCHIVES_OF_A_JOB {
@@ -175,7 +142,7 @@ fn check_environment(spec: &JobSpec, environment: &PythonEnvironment) -> Result<
             "write e.g. `3.12`",
         ));
     }
-    if needs_current_worker(spec) {
+    if selections(environment).next().is_some() || !is_built_by_uv(environment) {
         check_choices(environment)?;
     }
     if !path.is_empty() {

@@ -4,11 +4,12 @@
 
 use proto::{
     ErrorReason,
+    capabilities::RESULTS,
     internal::Refusal,
     results::{PUBLISHED, job_prefix},
     v1::{Input, JobSpec},
 };
-use scheduler::{Feature, State};
+use scheduler::State;
 
 use crate::{
     auth::authorization,
@@ -67,9 +68,8 @@ fn choose_place(settings: &Settings, owner: &str, queue: &str) -> Result<String,
     Ok(format!("{grid_prefix}{own_prefix}"))
 }
 
-/// Whether a job writes to the grid's place, may read from it, or takes all outputs of a job. Older workers can do none of
-/// these.
-pub(super) fn needs_current_worker(state: &State, spec: &JobSpec) -> bool {
+/// Whether a job may read from the grid's place, or takes all outputs of a job.
+pub(super) fn are_read_by(state: &State, spec: &JobSpec) -> bool {
     let is_new = |input: &Input| {
         let takes_all = input
             .source
@@ -78,6 +78,5 @@ pub(super) fn needs_current_worker(state: &State, spec: &JobSpec) -> bool {
         let job = authorization::output_of(&input.source);
         input.jobs_back > 0 || job.is_some_and(|job| takes_all || state.needs_results_label(job))
     };
-    state.has(Feature::ResultsLabel)
-        && (spec.outputs.iter().any(|output| output.to_grid) || spec.inputs.iter().any(is_new))
+    state.knows(&RESULTS) && spec.inputs.iter().any(is_new)
 }

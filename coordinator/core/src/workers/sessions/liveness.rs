@@ -180,13 +180,14 @@ impl Liveness {
             return;
         }
 
-        let features = self
+        let capabilities = self
             .build()
-            .map_or([None; 4], |build| build.features(state));
+            .map(|build| build.changes(state, view.id))
+            .unwrap_or_default();
         let notes_gpu_faults = state.has(Feature::GpuFaults);
         let news = self
             .notes
-            .news(view, features, notes_gpu_faults, context.now_ms());
+            .news(view, capabilities, notes_gpu_faults, context.now_ms());
         if let Some(note) = news {
             context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
         }

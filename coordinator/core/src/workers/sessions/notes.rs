@@ -53,12 +53,12 @@ impl Notes {
         !self.full_disk.is_empty()
     }
 
-    /// The command that updates the state's notes, if they differ and an update is due. The flags say what the
-    /// connected agent supports: it may be of another release than the one that opened the session.
+    /// The command that updates the state's notes, if they differ and an update is due. `build_changes` is about
+    /// the connected agent: it may be of another release than the one that opened the session.
     pub(super) fn news(
         &mut self,
         session: &SessionView,
-        [archives, results, task_inputs, stall]: [Option<bool>; 4],
+        build_changes: NoteWorker,
         notes_gpu_faults: bool,
         now_ms: u64,
     ) -> Option<NoteWorker> {
@@ -69,10 +69,6 @@ impl Notes {
             [&session.full_disk, &session.rival].map(|noted| noted.as_deref().unwrap_or_default());
         // A session opened before the rules knew machines gets its machine recorded now.
         let machine = self.machine.clone().filter(|_| !session.on_machine);
-        let archives = archives.filter(|supported| *supported != session.has_archives);
-        let results = results.filter(|supported| *supported != session.has_results);
-        let task_inputs = task_inputs.filter(|supported| *supported != session.has_task_inputs);
-        let stall = stall.filter(|supported| *supported != session.has_stall);
         let noted_fault = session.gpu_fault.as_deref().unwrap_or_default();
         let gpu_fault = self
             .gpu_fault
@@ -81,7 +77,7 @@ impl Notes {
         let known = noted == [self.full_disk.as_str(), rival]
             && machine.is_none()
             && gpu_fault.is_none()
-            && archives.or(results).or(task_inputs).or(stall).is_none();
+            && build_changes.capabilities().next().is_none();
         if known || now_ms < self.noted_ms + NOTE_MS {
             return None;
         }
@@ -93,11 +89,8 @@ impl Notes {
             full_disk,
             rival,
             machine,
-            archives,
-            results,
-            task_inputs,
-            stall,
             gpu_fault,
+            ..build_changes
         })
     }
 

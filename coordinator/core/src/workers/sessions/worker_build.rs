@@ -1,21 +1,19 @@
 //! The release and the capabilities of a connected worker.
 
-use proto::v1;
-use scheduler::{Feature, State};
+use proto::{
+    capabilities::{self, Capability},
+    internal::NoteWorker,
+    v1,
+};
+use scheduler::State;
 
 /// The program that a worker runs. It belongs to the connection, because a session outlasts an upgrade.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Build {
     pub version: String,
     pub commit: String,
-    /// Whether the program supports archives and Python environments.
-    has_archives: bool,
-    /// Whether the program supports the grid's place for results, revisions and forwarded ports.
-    pub has_results: bool,
-    /// Whether the program stages tables of rows and the local files of single tasks.
-    has_task_inputs: bool,
-    /// Whether the program enforces stall limits.
-    has_stall: bool,
+    /// The labels of the program's capabilities.
+    capabilities: Vec<&'static str>,
 }
 
 impl Build {
@@ -26,24 +24,23 @@ impl Build {
         Self {
             version: open.version.chars().take(Self::MAX_CHARS).collect(),
             commit: open.commit.chars().take(Self::MAX_CHARS).collect(),
-            has_archives: open.labels.contains_key(proto::archives::LABEL),
-            has_results: open.labels.contains_key(proto::results::LABEL),
-            has_task_inputs: open.labels.contains_key(proto::inputs::LABEL),
-            has_stall: open.labels.contains_key(proto::stall::LABEL),
+            capabilities: capabilities::built_in()
+                .map(|capability| capability.label)
+                .filter(|label| open.labels.contains_key(*label))
+                .collect(),
         }
     }
 
-    /// Whether the program supports archives, results, task inputs and stall limits; `None` where the rules keep no note.
-    pub(super) fn features(&self, state: &State) -> [Option<bool>; 4] {
-        [
-            state
-                .has(Feature::ArchivesLabel)
-                .then_some(self.has_archives),
-            state.has(Feature::ResultsLabel).then_some(self.has_results),
-            state
-                .has(Feature::TaskInputs)
-                .then_some(self.has_task_inputs),
-            state.has(Feature::Stalls).then_some(self.has_stall),
-        ]
+    pub(crate) fn has(&self, capability: &Capability) -> bool {
+        self.capabilities.contains(&capability.label)
+    }
+
+    /// A note of the capabilities in which the program differs from the one that the state knows for its session.
+    pub(super) fn changes(&self, state: &State, session: u64) -> NoteWorker {
+        NoteWorker::of_capabilities(|capability| {
+            let is_present = self.has(capability);
+            let has_changed = is_present != state.session_has_label(session, capability.label);
+            (has_changed && state.knows(capability)).then_some(is_present)
+        })
     }
 }

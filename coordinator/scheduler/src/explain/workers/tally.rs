@@ -214,28 +214,15 @@ impl Tally {
 }
 
 fn advice_on_constraint(text: &str) -> &'static str {
-    match text.split_once('=') {
-        Some((proto::image::LABEL, "on")) => {
-            "an image needs a worker that runs as root, e.g. by `sudo millgrid dev` or `unshare -r millgrid dev`; \
-             a worker in a container can't run images"
-        }
-        Some((proto::labels::SANDBOX, "on")) => {
-            "the sandbox needs a worker that runs as root, outside a container"
-        }
-        Some((proto::gang::LABEL, "on")) => {
-            "a node needs a current worker with `multi_node = true`, on a network that is open between workers"
-        }
-        Some((
-            proto::archives::LABEL
-            | proto::results::LABEL
-            | proto::inputs::LABEL
-            | proto::stall::LABEL,
-            "on",
-        )) => "upgrade the workers: their release is too old for this job's options",
-        _ if text.starts_with(proto::mounts::LABEL_PREFIX) => {
-            "check the mount's name, or have an operator add it to the workers' `mounts` (`millgrid dev --mount`)"
-        }
-        _ => "add matching workers, or submit it without the constraint",
+    let mut capabilities = proto::capabilities::ALL.iter();
+    if let Some(capability) = capabilities.find(|one| one.constraint().text() == text) {
+        return capability.advice();
+    }
+
+    if text.starts_with(proto::mounts::LABEL_PREFIX) {
+        "check the mount's name, or have an operator add it to the workers' `mounts` (`millgrid dev --mount`)"
+    } else {
+        "add matching workers, or submit it without the constraint"
     }
 }
 
