@@ -151,15 +151,11 @@ enum LastResult {
 }
 
 impl Environments {
-    /// Takes over the environments of earlier agents, and labels the worker as one that supports archives and
-    /// environments. The receiver gets the processes that builds need.
+    /// Takes over the environments of earlier agents. The receiver gets the processes that builds need.
     pub fn open(
-        config: &mut Config,
+        config: &Config,
         sandbox: Option<Sandbox>,
     ) -> io::Result<(Self, mpsc::UnboundedReceiver<BuildStep>)> {
-        config
-            .labels
-            .insert(proto::archives::LABEL.to_owned(), "on".to_owned());
         let (steps, received) = mpsc::unbounded_channel();
         let store = Store::open(config.state_dir.join(FOLDER))?;
         let state_dir = config.state_dir.clone();

@@ -65,7 +65,7 @@ pub(super) fn open(
         .context("can't remove the files of former fork servers")?;
 
     let mut isolation = Isolation::open(&mut config)?;
-    let (environments, build_steps) = Environments::open(&mut config, isolation.sandbox.clone())
+    let (environments, build_steps) = Environments::open(&config, isolation.sandbox.clone())
         .context("can't open the store of Python environments")?;
     let any_user = isolation.any_user();
     let images = Images::open(&mut config, isolation.sandbox.as_ref(), any_user)
@@ -201,13 +201,8 @@ impl Isolation {
 
 /// Adds the labels of the features that every worker of this release has.
 fn add_feature_labels(config: &mut Config) {
-    for label in [
-        proto::results::LABEL,
-        proto::inputs::LABEL,
-        proto::stall::LABEL,
-    ] {
-        config.labels.insert(label.to_owned(), "on".to_owned());
-    }
+    let labels = proto::capabilities::built_in().map(|capability| capability.label_on());
+    config.labels.extend(labels);
 }
 
 /// A number that differs between workers and stays the same across restarts.
