@@ -1,5 +1,8 @@
 //! A job's spec.
 
+#[cfg(test)]
+mod tests;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use indicatif::HumanBytes;
