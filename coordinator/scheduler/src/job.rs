@@ -455,6 +455,12 @@ impl Job {
         self.counts.pending >= self.settings.nodes().max(1) && self.startable()
     }
 
+    /// Whether a task's process has succeeded, and its attempt only uploads its outputs.
+    pub fn is_uploading(&self, ordinal: u32) -> bool {
+        let lease = self.records.get(&ordinal).and_then(Record::lease);
+        lease.is_some_and(|lease| lease.has_exited)
+    }
+
     /// The number of a task's latest attempt; 0: none yet.
     pub fn attempt_of(&self, ordinal: u32) -> u32 {
         let recorded = self

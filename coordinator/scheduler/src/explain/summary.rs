@@ -98,6 +98,10 @@ impl State {
             TaskState::Running if task.publishing => {
                 format!("{name} has exited with 0 and its outputs are being published")
             }
+            TaskState::Running if job.is_uploading(ordinal) => format!(
+                "{name} has exited with 0, and worker `{}` uploads its outputs",
+                task.worker
+            ),
             TaskState::Running => format!(
                 "{name} runs on worker `{}` as attempt {}",
                 task.worker, task.attempt

@@ -403,11 +403,11 @@ impl<'s> Planner<'s> {
     pub(super) fn find_children(&mut self, reservation: &PlannedReservation) {
         let state = self.state;
 
-        let mut parents = self.jobs_in_the_way(reservation);
+        let mut by_parent = self.children_in_the_way(reservation);
         while self.reserving.children.len() < ALL_CHILDREN
-            && let Some(parent) = parents.pop_first()
+            && let Some((_, children)) = by_parent.pop_first()
         {
-            for child in state.indexes.children_of(parent).take(CHILDREN) {
+            for child in children {
                 let age_ms = state.wall_ms.abs_diff(self.job(child).created_ms);
                 if age_ms < CHILD_WAIT_MS {
                     self.wake_at(Some(state.time_ms + (CHILD_WAIT_MS - age_ms)));
@@ -416,33 +416,49 @@ impl<'s> Planner<'s> {
 
                 let is_new = self.reserving.children.insert(child);
                 if is_new {
-                    parents.insert(child);
+                    let grandchildren = state.indexes.children_of(child).take(CHILDREN);
+                    by_parent.insert(child, grandchildren.collect());
                 }
             }
         }
     }
 
-    /// The jobs with a lease on the reserved workers. For a reservation without workers, those that use the awaited limit.
-    fn jobs_in_the_way(&self, reservation: &PlannedReservation) -> BTreeSet<u64> {
+    /// The jobs that tasks on the reserved workers may be waiting for, by the job of those tasks. For a reservation without
+    /// workers, the tasks are those that use the awaited limit.
+    fn children_in_the_way(
+        &self,
+        reservation: &PlannedReservation,
+    ) -> BTreeMap<u64, BTreeSet<u64>> {
         let reserved_sessions = &reservation.choice.sessions;
         let is_of_limit = reserved_sessions.is_empty();
-
-        let mut jobs: BTreeSet<u64> = self
+        let tasks = self
             .state
             .sessions
             .iter()
             .filter(|(id, _)| is_of_limit || reserved_sessions.binary_search(id).is_ok())
-            .flat_map(|(_, session)| session.holds.leases())
-            .map(|(job_id, _)| *job_id)
-            .collect();
-        if is_of_limit {
-            jobs.retain(|id| {
-                reservation
-                    .stage
-                    .is_shared(&reservation.holder, self.job(*id))
-            });
+            .flat_map(|(_, session)| session.holds.leases());
+
+        let mut by_parent = BTreeMap::<u64, BTreeSet<u64>>::new();
+        for &(job_id, ordinal) in tasks {
+            let job = self.job(job_id);
+            if is_of_limit && !reservation.stage.is_shared(&reservation.holder, job) {
+                continue;
+            }
+
+            let children = by_parent.entry(job_id).or_default();
+            let room = CHILDREN - children.len();
+            children.extend(self.awaited_children(job_id, ordinal).take(room));
         }
-        jobs
+        by_parent
+    }
+
+    /// The unfinished jobs that a task has submitted and may be waiting for. After its exit it waits for none.
+    pub(super) fn awaited_children(&self, job_id: u64, ordinal: u32) -> impl Iterator<Item = u64> {
+        let has_children = self.state.indexes.children_of(job_id).next().is_some();
+        let may_wait = has_children && !self.job(job_id).is_uploading(ordinal);
+
+        let children = may_wait.then(|| self.state.children_of_task(job_id, ordinal));
+        children.into_iter().flatten()
     }
 
     /// Serves the jobs that may use reserved capacity. Their queue's turn may not have reached them, because they can stand

@@ -93,7 +93,6 @@ impl LimitUsage<'_> {
         match stage {
             Stage::Quota => self.by_owner.end(&end.shape(), end.lease.ahead),
             Stage::Queue => self.by_queue.end(&end.shape(), end.lease.ahead),
-            Stage::Licenses if end.lease.has_exited => {}
             Stage::Licenses => {
                 for (name, in_use) in &mut self.licenses {
                     let freed = licenses_per_task(&end.job.settings.requirements, name);
@@ -343,6 +342,8 @@ impl<'s> Planner<'s> {
             .values()
             .flat_map(|session| self.ends_on(holder, clock, session))
             .filter(|end| stage.is_shared(holder, end.job))
+            // An exit has given its licenses back.
+            .filter(|end| stage != Stage::Licenses || !end.lease.has_exited)
             .collect();
 
         let mut usage = self.limit_usage(holder.owner, holder.requirements);

@@ -161,6 +161,22 @@ impl Clock {
         start.and(self.end(self.now_ms, NO_TIME_LIMIT))
     }
 
+    /// The end of a task that only uploads its outputs, given the end that was expected while it ran. What is left of its
+    /// time limit is no time for backfill.
+    fn end_of_upload(&self, while_running: Start) -> Start {
+        if !while_running.is_known() {
+            return while_running;
+        }
+
+        let soon_ms = self.now_ms + SHORT_MS.min(self.patience_ms);
+        Start {
+            due_ms: while_running.due_ms.min(soon_ms),
+            backfill_ms: while_running.backfill_ms.min(soon_ms),
+            is_certain: false,
+            ..while_running
+        }
+    }
+
     /// The end of a node of the reserving job itself. Those were asked to stop when the job got the reservation.
     fn end_of_own_node(&self) -> Start {
         // Before rules 9, a stored reservation has no age.
@@ -212,7 +228,10 @@ impl<'s> Planner<'s> {
         } else {
             clock.end(lease.granted_ms, job.settings.requirements.time_limit_ms)
         };
-        at.awaits_parent = self.state.indexes.children_of(job_id).next().is_some();
+        if lease.has_exited {
+            at = clock.end_of_upload(at);
+        }
+        at.awaits_parent = self.awaited_children(job_id, ordinal).next().is_some();
 
         Some(LeaseEnd { at, job, lease })
     }
@@ -248,10 +267,12 @@ impl<'s> Planner<'s> {
 
         let mut ends = Vec::new();
         if let Some(session) = self.state.sessions.get(&worker.session) {
-            // A lease that is held ahead has no capacity to give back.
+            // A lease that is held ahead has no capacity to give back, and one that uploads has only scratch space.
+            let lacks_scratch = shape.scratch_gib > worker.free.scratch_gib;
             ends.extend(
-                self.ends_on(holder, clock, session)
-                    .filter(|end| !end.lease.ahead),
+                self.ends_on(holder, clock, session).filter(|end| {
+                    end.lease.holds_slot() || (end.lease.has_exited && lacks_scratch)
+                }),
             );
         }
 
