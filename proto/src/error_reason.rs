@@ -198,6 +198,7 @@ reasons! {
     PoolNotFound = "POOL_NOT_FOUND": "The pool doesn't exist.",
     SessionEnded = "SESSION_ENDED": "The session has ended.",
     SessionNotFound = "SESSION_NOT_FOUND": "The session doesn't exist.",
+    TooManyCordons = "TOO_MANY_CORDONS": "The limit on cordons of lost workers is reached.",
     TooManyPools = "TOO_MANY_POOLS": "The limit on pools is reached.",
     TooManySessions = "TOO_MANY_SESSIONS": "The limit on sessions is reached.",
     WorkerDraining = "WORKER_DRAINING": "The worker is draining.",

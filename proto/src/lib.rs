@@ -49,6 +49,7 @@ pub mod template;
 mod transience;
 pub mod web;
 pub mod wire;
+pub mod workers;
 
 /// The public API.
 pub mod v1 {

@@ -253,6 +253,12 @@ pub const SCRATCH_GIB: u64 = 4_096 << 10;
 pub const GPUS: u32 = 1_000_000;
 /// Sessions that live at once.
 pub const SESSIONS: usize = 20_000;
+/// Lost workers without a cordon that are remembered; the oldest is forgotten first.
+pub const LOST_WORKERS: usize = 1_000;
+/// The time for which such a worker is listed.
+pub const LOST_WORKER_MS: u64 = 3_600_000;
+/// With this many cordons of lost workers, no further worker can be cordoned.
+pub const LOST_CORDONS: usize = 10_000;
 /// Tasks in one entry's grants.
 pub const GRANTS_IN_AN_ENTRY: usize = 4_096;
 /// Tasks that a session may hold ahead of need.

@@ -172,6 +172,7 @@ impl ErrorReason {
             | Self::PoolNotFound
             | Self::SessionEnded
             | Self::SessionNotFound
+            | Self::TooManyCordons
             | Self::TooManyPools
             | Self::TooManySessions
             | Self::WorkerDraining
