@@ -199,6 +199,8 @@ pub struct Metrics {
     pub granted_tasks: u64,
     pub snapshots: u64,
     pub open_calls: u64,
+    pub workers: scheduler::WorkerCounts,
+    pub workers_with_expiring_token: u64,
     pub attached_sessions: u64,
     pub sessions: u64,
     pub backlog: Backlog,

@@ -165,6 +165,7 @@ commands! {
     EndDelays                  since 8: admit_always,          end_delays;
 
     OpenSession             since 1: admit_session,      open_session;
+    ResumeSession          since 12: admit_resume,       resume_session;
     ExpireSession           since 1: admit_expiry,       expire_session;
     NoteSilence             since 1: admit_silence,      note_silence;
     NoteWorker              since 3: admit_note,         note_worker;

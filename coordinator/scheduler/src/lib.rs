@@ -71,4 +71,5 @@ pub use submission::schedules::ScheduleOutcome;
 pub use view::{
     Backlog, Grouping, Inherited, Instruction, JobFilter, JobSubmissionView, JobVersion,
     LogLocation, Page, Reader, ResultChange, SessionView, TaskOutputs, TimelineQuery, Totals,
+    WorkerCounts,
 };

@@ -20,7 +20,11 @@ use crate::{
     apply::Transition,
     job::Jobs,
     limits,
-    resources::{licenses::Licenses, pools::Pool, session::Sessions},
+    resources::{
+        licenses::Licenses,
+        pools::Pool,
+        session::{Absences, Sessions},
+    },
     retention::{history::History, outbox::Outboxes},
     rules::OLDEST_RULES,
     sharing::{
@@ -49,6 +53,7 @@ pub struct State {
     pub(crate) marks: Vec<(u64, [u8; 32])>,
     pub(crate) jobs: Jobs,
     pub(crate) sessions: Sessions,
+    pub(crate) absences: Absences,
     pub(crate) queues: OrdMap<Arc<str>, Queue>,
     /// The half-life of fair-share usage, in log time.
     pub(crate) half_life_ms: u64,
@@ -93,6 +98,7 @@ impl State {
             marks: Vec::new(),
             jobs: Jobs::default(),
             sessions: Sessions::default(),
+            absences: Absences::default(),
             queues: OrdMap::unit(queue::DEFAULT.into(), Queue::new()),
             half_life_ms: limits::HALF_LIFE_MS,
             licenses: Licenses::default(),

@@ -10,6 +10,7 @@ mod revisions;
 mod stragglers;
 mod tasks;
 mod totals;
+mod workers;
 
 pub use self::grid::Backlog;
 pub use self::insights::{Grouping, JobVersion, TimelineQuery};
@@ -17,6 +18,7 @@ pub use self::readers::Reader;
 pub use self::results::{ResultChange, TaskOutputs};
 pub(crate) use self::tasks::state_of;
 pub use self::totals::{Inherited, Totals};
+pub use self::workers::WorkerCounts;
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -75,7 +75,9 @@ fn response_to(
             cancelled: count.into(),
             note: note.text(job),
         }),
-        Outcome::Worker(name) => Response::Worker(state.worker(&name)?),
+        Outcome::Worker(name) => {
+            Response::Worker(state.worker(&name).or_else(|| state.lost_worker(&name))?)
+        }
         Outcome::Queue(name) => match state.queue(&name) {
             Some(queue) => Response::Queue(queue),
             None => Response::DeleteQueue(v1::DeleteQueueResponse {}),

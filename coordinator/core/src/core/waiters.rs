@@ -58,7 +58,7 @@ impl Parts<'_> {
                 Err(rejection) => self.context.finish(call, Err(rejection.into())),
             },
             Waiter::OpenSession(call) => self.sessions.opened(self.context, call, outcome),
-            Waiter::Resume(call) => self.resume_session(call),
+            Waiter::Resume(call) => self.resume_session(call, outcome.err()),
             Waiter::Report { call, answers } => {
                 reports::decided(self.context, self.answers, call, answers, outcome);
             }
@@ -81,8 +81,8 @@ impl Parts<'_> {
     }
 
     /// Attaches a worker that has reconnected, and sends it the instructions that it has missed.
-    fn resume_session(&mut self, call: CallId) {
-        let Some(resume) = self.sessions.resumed(self.context, call) else {
+    fn resume_session(&mut self, call: CallId, rejection: Option<Rejection>) {
+        let Some(resume) = self.sessions.resumed(self.context, call, rejection) else {
             return;
         };
         self.logs.ask_again(resume.session);

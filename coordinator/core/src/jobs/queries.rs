@@ -22,7 +22,7 @@ use crate::{
     limits,
     pools::{self, Needs},
     refusal::{self, invalid},
-    workers::sessions::Sessions,
+    workers::sessions::{JoinToken, Sessions},
 };
 
 pub(crate) fn get_queue(
@@ -103,21 +103,29 @@ pub(crate) fn get_worker(
 ) -> Result<Response, Refusal> {
     let hint = "see the workers with `millgrid worker ls`";
     let missing = || {
-        refusal::not_found(
-            "name",
-            format!("worker `{}` doesn't exist", request.name),
-            hint,
-        )
+        let message = match context.state().lost_worker(&request.name) {
+            Some(lost) => format!("worker `{}` is lost ({})", lost.name, lost.reason),
+            None => format!("worker `{}` doesn't exist", request.name),
+        };
+        refusal::not_found("name", message, hint)
     };
     let worker = context.state().worker(&request.name).ok_or_else(missing)?;
-    Ok(Response::Worker(with_certificate(sessions, worker)))
+    Ok(Response::Worker(with_certificate(
+        context, sessions, worker,
+    )))
 }
 
 /// Adds the details of a worker's certificate and program, which only the leader knows.
-fn with_certificate(sessions: &Sessions, mut worker: v1::Worker) -> v1::Worker {
+fn with_certificate(context: &Context, sessions: &Sessions, mut worker: v1::Worker) -> v1::Worker {
     if let Some(build) = sessions.build(worker.session) {
         (worker.version, worker.commit) = (build.version.clone(), build.commit.clone());
     }
+    match sessions.token(context, worker.session) {
+        Some(JoinToken::UsableUntil(expiry)) => worker.token_expire_time = Some(expiry),
+        Some(JoinToken::Spent) => worker.token_is_spent = true,
+        None => {}
+    }
+
     let certificate = sessions.certificate(worker.session);
     v1::Worker {
         certificate_expire_time: certificate.map(|(end, _)| end),
@@ -521,6 +529,14 @@ pub(crate) fn list_workers(
     let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
     // No worker has an empty name.
     let mut workers = context.state().workers(&request.page_token, limit + 1);
+    if request.include_lost {
+        let lost = context
+            .state()
+            .lost_workers(&request.page_token, context.log_ms());
+        workers.extend(lost.take(limit + 1));
+        workers.sort_by(|one, other| one.name.cmp(&other.name));
+    }
+
     let more = workers.len() > limit;
     workers.truncate(limit);
     let next_page_token = workers
@@ -530,7 +546,7 @@ pub(crate) fn list_workers(
         .unwrap_or_default();
     let workers = workers
         .into_iter()
-        .map(|worker| with_certificate(sessions, worker))
+        .map(|worker| with_certificate(context, sessions, worker))
         .collect();
     Response::ListWorkers(v1::ListWorkersResponse {
         workers,

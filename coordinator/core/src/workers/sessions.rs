@@ -4,6 +4,7 @@
 //! session lives, and not while its end is proposed. A session that is noted as silent is answered only after the
 //! entry that clears the note. So nobody here ever promises time that another leader has already taken back.
 
+mod census;
 mod departures;
 mod liveness;
 mod machines;
@@ -29,7 +30,9 @@ use proto::{
 };
 use scheduler::{AbsentWorker, Outcome, Rejection, State};
 
+pub(crate) use self::census::JoinToken;
 use self::{
+    census::Census,
     departures::Departures,
     liveness::{Liveness, clear_silence},
     machines::sentence,
@@ -70,6 +73,7 @@ pub(crate) struct Sessions {
     newly_heard: bool,
     caches: Caches,
     departures: Departures,
+    census: Census,
 }
 
 impl Sessions {
@@ -175,6 +179,16 @@ impl Sessions {
     /// The expiry of a connected worker's certificate, if known, and whether the certificate is renewed automatically.
     pub(crate) fn certificate(&self, session: u64) -> Option<(Timestamp, bool)> {
         self.streams.certificate(self.stream_of(session)?)
+    }
+
+    /// The token with which a connected worker has joined, if it has used one.
+    pub(crate) fn token(&self, context: &Context, session: u64) -> Option<JoinToken> {
+        let id = self.streams.token(self.stream_of(session)?)?;
+        Some(JoinToken::of(context, id))
+    }
+
+    pub(crate) fn census(&self) -> &Census {
+        &self.census
     }
 
     /// The program that a connected worker runs.
@@ -312,6 +326,7 @@ impl Sessions {
         &mut self,
         context: &mut Context,
         call: CallId,
+        rejection: Option<Rejection>,
     ) -> Option<v1::open_session::Resume> {
         let Some(Stream::Opening(opening)) = self.streams.get(call) else {
             return None;
@@ -322,6 +337,10 @@ impl Sessions {
         // The owner is checked again, because the session may have been opened after this stream asked for it.
         if !opening.may_resume(state, resume.session) {
             end_stream(context, call, "the session is over");
+            return None;
+        }
+        if let Some(rejection) = rejection {
+            context.finish(call, Err(rejection.into()));
             return None;
         }
         if !self.is_newest_connection(resume.session, resume.connection) {
@@ -450,6 +469,7 @@ impl Sessions {
         }
         self.last_check_ms = now_ms;
         self.forget_unheard(now_ms, context.settings());
+        self.census.update(context, self.streams.tokens());
 
         for (session, liveness) in &mut self.liveness {
             if liveness.is_expiring() {
@@ -459,6 +479,7 @@ impl Sessions {
                 continue;
             };
 
+            liveness.ask_for_description(context);
             liveness.propose_notes(context, &view);
             liveness.check_deadlines(context, &view);
             if liveness.is_expiring() {

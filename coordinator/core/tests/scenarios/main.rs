@@ -21,6 +21,7 @@ mod hints;
 mod history;
 mod insights;
 mod inspection;
+mod maintenance;
 mod old_workers;
 mod one_caller;
 mod out_of_date;

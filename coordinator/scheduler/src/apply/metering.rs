@@ -206,6 +206,12 @@ impl Transition<'_> {
                 self.state.meter_after_command();
             }
 
+            // This changes a machine's price, or the shares of its tasks.
+            Command::ResumeSession(resume) if self.state.is_redescribed_by(resume) => {
+                self.meter();
+                self.state.meter_after_command();
+            }
+
             // These change the set of machines.
             Command::OpenSession(_)
             | Command::ExpireSession(_)

@@ -200,7 +200,7 @@ impl Transition<'_> {
 
     /// Takes back an attempt that was never started. Its task is queued again, which costs an attempt number but no
     /// retry, unless it is a node or was asked to stop. Returns false if the session doesn't hold its lease.
-    fn returned(&mut self, session_id: u64, key: &AttemptKey) -> bool {
+    pub(super) fn returned(&mut self, session_id: u64, key: &AttemptKey) -> bool {
         let Some(lease) = self.take_lease(session_id, key) else {
             return false;
         };

@@ -1,10 +1,13 @@
 //! Sessions: opened, noted as silent, drained, ended. A session's leases end with it.
 
+mod cordons;
+mod resume;
+
 use std::sync::Arc;
 
 use proto::{
     ErrorReason,
-    internal::{DrainWorker, ExpireSession, NoteSilence, NoteWorker, OpenSession, SetCordon},
+    internal::{DrainWorker, ExpireSession, NoteSilence, NoteWorker, OpenSession},
     v1::{AttemptKey, Capacity, Cause, Machine},
 };
 
@@ -22,6 +25,8 @@ use crate::{
 
 /// The length of the hash of a certificate's terms.
 const CERTIFIED_BYTES: usize = 32;
+/// The drain reason of a worker that turns up on a retired machine.
+const RETIRED_REASON: &str = "its machine goes";
 
 impl State {
     pub(crate) fn admit_session(&self, open: &OpenSession) -> Result<(), Rejection> {
@@ -155,19 +160,6 @@ impl State {
         ))
     }
 
-    pub(crate) fn admit_cordon(&self, set: &SetCordon) -> Result<(), Rejection> {
-        let Some((_, session)) = self.sessions.of_worker(&set.worker) else {
-            return Err(worker_not_found(&set.worker));
-        };
-
-        if !set.cordoned && session.draining.is_some() {
-            let message = format!("worker `{}` is draining, which can't be undone", set.worker);
-            return Err(Rejection::conflict(ErrorReason::WorkerDraining, message)
-                .hint("restart the worker to return it to service"));
-        }
-        Ok(())
-    }
-
     pub(crate) fn admit_drain(&self, drain: &DrainWorker) -> Result<(), Rejection> {
         let worker = drain.worker.as_str();
         let Some(current) = self.sessions.id_of(worker) else {
@@ -267,13 +259,16 @@ impl Transition<'_> {
         };
         let descriptor = self.state.with_pool_labels(declared);
 
+        let absence = self.state.absences.remove(&open.worker);
+
         // The worker of a retired machine may join again, but gets no tasks.
         let is_retired = self.state.join_machine(&descriptor);
         let session = Session {
             descriptor: Arc::new(descriptor),
+            described: self.state.described_at_join(open),
             silent_since_ms: None,
-            draining: is_retired.then(|| "its machine goes".into()),
-            cordoned: None,
+            draining: is_retired.then(|| RETIRED_REASON.into()),
+            cordoned: absence.and_then(|absence| absence.cordoned).map(Into::into),
             full_disk: None,
             rival: None,
             applied_sequence: 0,
@@ -293,6 +288,12 @@ impl Transition<'_> {
     }
 
     pub fn expire_session(&mut self, expire: &ExpireSession) -> Outcome {
+        // A drained worker is expected to leave.
+        let session = &self.state.sessions[&expire.session];
+        if session.draining.is_none() && self.state.has(Feature::LastingCordons) {
+            self.state.absences.remember(session, self.state.time_ms);
+        }
+
         let reason = cut(&expire.reason, limits::REASON_BYTES).to_owned();
         self.end_session(expire.session, SessionEnd::Expired(reason));
         Outcome::Nothing
@@ -303,6 +304,10 @@ impl Transition<'_> {
         let Some(session) = self.state.sessions.end(id) else {
             return;
         };
+
+        if session.cordoned.is_some() && self.state.has(Feature::LastingCordons) {
+            self.state.absences.remember(&session, self.state.time_ms);
+        }
 
         let worker = &session.descriptor.worker;
         let detail = format!("worker `{worker}`: {reason}");
@@ -386,24 +391,6 @@ impl Transition<'_> {
             self.announce_session_change(note.session);
         }
         Outcome::Nothing
-    }
-
-    /// Cordons a worker, or lifts both its cordon and its quarantine. A worker that is cordoned already keeps its reason.
-    pub fn set_cordon(&mut self, set: &SetCordon) -> Outcome {
-        let id = self.state.live_session_id(&set.worker);
-        let session = self.state.live_session_mut(id);
-
-        if set.cordoned {
-            let reason = cut(&set.reason, limits::REASON_BYTES);
-            session.cordoned.get_or_insert_with(|| reason.into());
-        } else {
-            session.cordoned = None;
-            session.health = Health::default();
-            self.state.sessions.cancel_review(id);
-        }
-
-        self.announce_session_change(id);
-        Outcome::Worker(set.worker.clone())
     }
 
     /// Gives a worker no more tasks. If its machine is going away, the multi-node jobs on it are stopped at once.

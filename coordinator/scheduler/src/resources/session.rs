@@ -4,20 +4,30 @@
 //! same name. While it lives it may hold leases and publications; with its end all its leases are lost. A crash
 //! of a coordinator changes nothing of it.
 
+mod absences;
 mod holdings;
 mod table;
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use proto::{internal::OpenSession, v1::Machine};
+use proto::{
+    internal::{OpenSession, state_sessions::Described},
+    v1::Machine,
+};
 
-pub(crate) use self::{holdings::SessionHoldings, table::Sessions};
+pub(crate) use self::{
+    absences::{Absence, Absences},
+    holdings::SessionHoldings,
+    table::Sessions,
+};
 use crate::{resources::shape::Shape, sharing::preemption::Claim};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
     pub descriptor: Arc<WorkerDescriptor>,
+    /// Absent until the worker joins or resumes under [`crate::Feature::CurrentDescriptions`].
+    pub described: Option<Described>,
     /// Log time at which the worker was noted as silent for half the session's timeout.
     pub silent_since_ms: Option<u64>,
     /// The reason why the worker is draining, if it is. A draining session never gets tasks again.
@@ -89,7 +99,7 @@ pub(crate) struct Row {
     pub highest: u32,
 }
 
-/// The description of a session's worker, as given at its join.
+/// The description of a session's worker, as given at its join or its last restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WorkerDescriptor {
     pub worker: Arc<str>,
@@ -139,7 +149,15 @@ impl WorkerDescriptor {
 
 impl Session {
     pub fn free(&self) -> Shape {
+        if self.is_over_capacity() {
+            return Shape::default();
+        }
         self.descriptor.capacity.less(self.holds.used())
+    }
+
+    /// Whether the worker has restarted with less capacity than its leases still take.
+    pub fn is_over_capacity(&self) -> bool {
+        !self.holds.used().fits(&self.descriptor.capacity)
     }
 
     /// Whether the session may be granted tasks.

@@ -218,6 +218,9 @@ impl Reader {
         for worker in sessions.workers {
             self.state.sessions.restore_worker_name(worker.into());
         }
+        for absence in sessions.absences {
+            self.state.absences.insert(absence);
+        }
         for session in sessions.sessions {
             let state_sessions::Session {
                 id,
@@ -240,6 +243,7 @@ impl Reader {
             };
             let read = Session {
                 descriptor: Arc::new(descriptor),
+                described: session.described,
                 silent_since_ms: session.silent_since_ms,
                 draining: draining.as_deref().map(Into::into),
                 cordoned: session.cordoned.as_deref().map(Into::into),

@@ -143,6 +143,7 @@ impl State {
             .iter()
             .map(|(id, session)| state_sessions::Session {
                 id: *id,
+                described: session.described,
                 pool: session.descriptor.pool.clone(),
                 labels: session.descriptor.labels.clone(),
                 capacity: Some(session.descriptor.capacity.into()),
@@ -169,13 +170,18 @@ impl State {
             .collect();
         let workers = pages(workers, RECORDS_PER_PIECE).map(|workers| StateSessions {
             workers,
-            sessions: Vec::new(),
+            ..StateSessions::default()
         });
         let sessions = pages(sessions, RECORDS_PER_PIECE).map(|sessions| StateSessions {
-            workers: Vec::new(),
             sessions,
+            ..StateSessions::default()
         });
-        workers.chain(sessions).map(Piece::Sessions)
+        let absences = Vec::from_iter(self.absences.iter().cloned());
+        let absences = pages(absences, RECORDS_PER_PIECE).map(|absences| StateSessions {
+            absences,
+            ..StateSessions::default()
+        });
+        workers.chain(sessions).chain(absences).map(Piece::Sessions)
     }
 
     fn request_pieces(&self) -> impl Iterator<Item = Piece> + '_ {

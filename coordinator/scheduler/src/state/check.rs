@@ -146,10 +146,18 @@ impl State {
                 &expected,
             )?;
             let capacity = &session.descriptor.capacity;
+            let excess_use = session.described.and_then(|described| described.excess_use);
+            let is_from_before_restart =
+                excess_use.is_some_and(|used| session.holds.used().fits(&(&used).into()));
             holds(
                 "no worker is over its capacity",
-                session.holds.used().fits(capacity),
+                !session.is_over_capacity() || is_from_before_restart,
                 || format!("session {id}: {:?} of {capacity:?}", session.holds.used()),
+            )?;
+            holds(
+                "a worker with a session isn't absent",
+                self.absences.get(&session.descriptor.worker).is_none(),
+                || format!("session {id}"),
             )?;
             holds(
                 "what is held ahead is bounded",

@@ -420,7 +420,8 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
     }
 }
 
-fn worker_view(id: u64, session: &Session) -> v1::Worker {
+/// A worker's state, and the reason for it.
+pub(super) fn condition(session: &Session) -> (WorkerState, Option<&Arc<str>>) {
     let descriptor = &session.descriptor;
     let idle = session.holds.is_empty();
     let quarantined = session.health.quarantined.as_ref();
@@ -443,6 +444,16 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
             None => (WorkerState::Ready, None),
         },
     };
+
+    if session.silent_since_ms.is_some() {
+        return (WorkerState::Silent, reason);
+    }
+    (state, reason)
+}
+
+fn worker_view(id: u64, session: &Session) -> v1::Worker {
+    let descriptor = &session.descriptor;
+    let (state, reason) = condition(session);
     let rival = session.rival.as_ref().map(|host| {
         format!("the machine `{host}` waits for this name; give it a certificate of its own, or stop one of the two")
     });
@@ -451,11 +462,6 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         .into_iter()
         .chain(rival)
         .collect();
-    let state = if session.silent_since_ms.is_some() {
-        WorkerState::Silent
-    } else {
-        state
-    };
     v1::Worker {
         name: descriptor.worker.to_string(),
         pool: descriptor.pool.clone(),
@@ -471,6 +477,8 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         // The certificate belongs to the worker's connection, which isn't in the state.
         certificate_expire_time: None,
         certificate_is_renewed: false,
+        token_expire_time: None,
+        token_is_spent: false,
         version: descriptor.version.clone(),
         commit: String::new(),
     }

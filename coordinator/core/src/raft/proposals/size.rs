@@ -38,7 +38,9 @@ fn largest_field(command: &Kind) -> (&'static str, &'static str) {
         Kind::CancelTasks(_) | Kind::RetryTasks(_) | Kind::RequeueTasks(_) => {
             ("ranges", "name fewer tasks in one call")
         }
-        Kind::OpenSession(_) => ("labels", "give the worker fewer and shorter labels"),
+        Kind::OpenSession(_) | Kind::ResumeSession(_) => {
+            ("labels", "give the worker fewer and shorter labels")
+        }
         Kind::WorkerReport(_) => ("report", "send fewer items in one report"),
         Kind::DrainWorker(_) | Kind::SetCordon(_) => ("reason", "shorten it"),
         Kind::RegisterDefinition(_) => ("body", "shorten it"),

@@ -9,7 +9,7 @@ use scheduler::{Feature, SessionView};
 
 use super::{notes::Notes, worker_build::Build};
 use crate::{
-    core::context::Context, jobs::staging, messages::CallId, raft::proposals::Waiter,
+    core::context::Context, jobs::staging, messages::CallId, raft::proposals::Waiter, refusal,
     settings::Settings, workers::grants::SentSpecs,
 };
 
@@ -182,6 +182,7 @@ impl Liveness {
 
         let capabilities = self
             .build()
+            .filter(|_| !state.has(Feature::CurrentDescriptions))
             .map(|build| build.changes(state, view.id))
             .unwrap_or_default();
         let notes_gpu_faults = state.has(Feature::GpuFaults);
@@ -190,6 +191,16 @@ impl Liveness {
             .news(view, capabilities, notes_gpu_faults, context.now_ms());
         if let Some(note) = news {
             context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
+        }
+    }
+
+    /// Has a worker resume again if the rules have risen to record its description. An upgrade may restart it before that.
+    pub(super) fn ask_for_description(&self, context: &mut Context) {
+        if let Some(attached) = &self.attached
+            && attached.build.is_unrecorded
+            && context.state().has(Feature::CurrentDescriptions)
+        {
+            context.finish(attached.call, Err(refusal::leader_changed()));
         }
     }
 

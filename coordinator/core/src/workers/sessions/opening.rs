@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::{
-    internal::{Caller, Grant, OpenSession, command::Command},
+    internal::{Caller, Grant, OpenSession, ResumeSession, command::Command},
     v1::{self, open_session::Resume, worker_message::Message as FromWorker},
 };
 use scheduler::{Feature, State};
@@ -77,11 +77,11 @@ impl Opening {
 
         let resume = open.resume.clone();
         let machine = open.machine.clone();
-        let build = Build::of(&open);
+        let mut build = Build::of(&open);
+        build.is_unrecorded =
+            resume.is_some() && !context.state().has(Feature::CurrentDescriptions);
         let is_proposed = match &resume {
-            Some(resume) => {
-                propose_resume(context, call, &worker, resume.session, machine.as_ref())
-            }
+            Some(resume) => propose_resume(context, call, &worker, resume, open),
             None => propose_new_session(context, sessions, call, &worker, open),
         };
 
@@ -116,28 +116,23 @@ fn propose_new_session(
     worker: &WorkerIdentity,
     open: v1::OpenSession,
 ) -> bool {
-    let Some(capacity) = open.capacity.filter(|capacity| capacity.cpu_milli > 0) else {
+    if open.capacity.is_none_or(|capacity| capacity.cpu_milli == 0) {
         let problem = "a worker needs at least 0.001 cpus";
         let refused = invalid("capacity.cpu_milli", problem, "set `cpus`");
         context.finish(call, Err(refused));
         return false;
-    };
+    }
 
     let state = context.state();
     let gpu_fault = if state.has(Feature::GpuFaults) {
-        notes::bounded(open.gpu_fault)
+        notes::bounded(open.gpu_fault.clone())
     } else {
         String::new()
     };
     let command = OpenSession {
-        worker: worker.name.clone(),
-        pool: open.pool,
-        labels: open.labels,
-        capacity: Some(capacity),
-        version: open.version,
-        machine: hide_machine_from_old_rules(state, open.machine),
-        certified: certified::record(state, worker.grant.as_deref()),
+        machine: hide_machine_from_old_rules(state, open.machine.clone()),
         gpu_fault,
+        ..description(state, worker, open)
     };
 
     // Another machine may have a session under the same name.
@@ -160,10 +155,11 @@ fn propose_resume(
     context: &mut Context,
     call: CallId,
     worker: &WorkerIdentity,
-    session: u64,
-    machine: Option<&v1::Machine>,
+    resume: &Resume,
+    open: v1::OpenSession,
 ) -> bool {
-    if machines::is_elsewhere(context, &worker.name, session, machine) {
+    let session = resume.session;
+    if machines::is_elsewhere(context, &worker.name, session, open.machine.as_ref()) {
         end_stream(context, call, "the session belongs to another machine");
         return false;
     }
@@ -174,8 +170,51 @@ fn propose_resume(
     }
 
     // The entry is a barrier: when it is applied, everything that an older connection reported is decided.
-    context.propose_urgent(clear_silence(session), Waiter::Resume(call));
+    let command = resume_command(context.state(), worker, resume, open);
+    context.propose_urgent(command, Waiter::Resume(call));
     true
+}
+
+fn resume_command(
+    state: &State,
+    worker: &WorkerIdentity,
+    resume: &Resume,
+    open: v1::OpenSession,
+) -> Command {
+    let session = resume.session;
+
+    // A session that is opened before this command is applied has not been compared with the certificate.
+    let is_own = state.session(session).is_some();
+    let has_description = open.capacity.is_some();
+    if !is_own || !has_description || !state.has(Feature::CurrentDescriptions) {
+        return clear_silence(session);
+    }
+
+    let mut held = resume.held.clone();
+    held.retain(|key| state.is_unstarted_on(session, key));
+    held.sort_unstable_by_key(|key| (key.job_id, key.ordinal));
+    held.dedup();
+
+    Command::ResumeSession(ResumeSession {
+        session,
+        connection: resume.connection,
+        held,
+        has_scratch_size: open.has_scratch_size,
+        description: Some(description(state, worker, open)),
+    })
+}
+
+/// What a join and a resume both record about a worker. Its certificate has been imposed on `open`.
+fn description(state: &State, worker: &WorkerIdentity, open: v1::OpenSession) -> OpenSession {
+    OpenSession {
+        worker: worker.name.clone(),
+        pool: open.pool,
+        labels: open.labels,
+        capacity: open.capacity,
+        version: open.version,
+        certified: certified::record(state, worker.grant.as_deref()),
+        ..OpenSession::default()
+    }
 }
 
 /// Whether a session lives, and is not for the worker of this name and grant.

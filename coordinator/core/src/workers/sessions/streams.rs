@@ -28,12 +28,14 @@ pub(super) enum Stream {
 }
 
 /// The details of a worker's certificate.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct CertificateDetails {
     /// The certificate's expiry, in seconds since the Unix epoch.
     expires_s: i64,
     /// Whether a coordinator issued the certificate, and so renews it before it expires.
     is_renewed: bool,
+    /// The id of the token for which it was issued.
+    token: Option<String>,
 }
 
 impl WorkerStreams {
@@ -57,16 +59,31 @@ impl WorkerStreams {
         let CertificateDetails {
             expires_s: seconds,
             is_renewed,
+            ..
         } = *self.certificates.get(&call)?;
         (seconds != 0).then_some((Timestamp { seconds, nanos: 0 }, is_renewed))
+    }
+
+    /// The id of the token with which a stream's worker has joined.
+    pub(super) fn token(&self, call: CallId) -> Option<&str> {
+        self.certificates.get(&call)?.token.as_deref()
+    }
+
+    /// The same for all streams.
+    pub(super) fn tokens(&self) -> impl Iterator<Item = &str> {
+        self.certificates
+            .values()
+            .filter_map(|certificate| certificate.token.as_deref())
     }
 
     pub(super) fn add(&mut self, origin: CallOrigin, certificate_expire_s: i64) {
         let CallOrigin { call, caller, .. } = origin;
 
+        let source = caller.grant.as_ref().map_or("", |grant| &grant.source);
         let certificate = CertificateDetails {
             expires_s: certificate_expire_s,
             is_renewed: caller.grant.is_some(),
+            token: source.strip_prefix(scheduler::TOKEN).map(str::to_owned),
         };
         self.certificates.insert(call, certificate);
 

@@ -12,6 +12,8 @@ use scheduler::State;
 pub(crate) struct Build {
     pub version: String,
     pub commit: String,
+    /// The worker has resumed under rules that ignore its description.
+    pub is_unrecorded: bool,
     /// The labels of the program's capabilities.
     capabilities: Vec<&'static str>,
 }
@@ -24,6 +26,7 @@ impl Build {
         Self {
             version: open.version.chars().take(Self::MAX_CHARS).collect(),
             commit: open.commit.chars().take(Self::MAX_CHARS).collect(),
+            is_unrecorded: false,
             capabilities: capabilities::built_in()
                 .map(|capability| capability.label)
                 .filter(|label| open.labels.contains_key(*label))

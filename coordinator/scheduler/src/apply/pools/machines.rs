@@ -139,6 +139,7 @@ impl Transition<'_> {
             return false;
         }
         let session = self.state.session_on(name, machine);
+        let worker = machine.worker.clone();
 
         // A start that was still under way may bring the machine back. Only a group would list it then.
         let needs_confirmation = machine.group.is_empty() && self.state.has(Feature::PoolLabels);
@@ -155,6 +156,11 @@ impl Transition<'_> {
         if let Some(id) = session {
             let reason = "its machine was stopped".to_owned();
             self.end_session(id, SessionEnd::Expired(reason));
+        }
+
+        // The machine won't return, so its worker is neither missed nor cordoned.
+        if let Some(worker) = worker {
+            self.state.absences.remove(&worker);
         }
         true
     }

@@ -15,7 +15,7 @@ struct MovingLease {
 impl State {
     /// Gives freed capacity to the leases that a session holds ahead of need, in the order of their grants, which is
     /// the order in which the worker starts them.
-    pub(super) fn promote_ahead_leases(&mut self, session_id: u64) {
+    pub(in crate::apply) fn promote_ahead_leases(&mut self, session_id: u64) {
         while let Some(lease) = self.next_promoted_lease(session_id) {
             self.promote_lease(session_id, &lease);
         }

@@ -172,7 +172,7 @@ impl Tally {
         let mut reasons = Vec::new();
 
         let what = "drained, they get no further tasks";
-        let advice = "restart a drained worker, or add one";
+        let advice = proto::workers::END_DRAIN_HINT;
         reasons.extend(self.report(WaitReason::WorkerDraining, self.draining, what, advice));
 
         let advice = "return one to service with `millgrid worker uncordon NAME`";

@@ -31,6 +31,7 @@ fn meaning(verb: &str) -> (&str, &'static [&'static str]) {
         "set" => ("SetJob", &[]),
         "join" => ("OpenSession", &["pool=local", "cpu=1", "mem=1024"]),
         "note" => ("NoteWorker", &[]),
+        "restart" => ("ResumeSession", &["pool=local"]),
         "expire" => ("ExpireSession", &["reason=no renewal for 35 s"]),
         "silent" => ("NoteSilence", &["silent"]),
         "heard" => ("NoteSilence", &[]),

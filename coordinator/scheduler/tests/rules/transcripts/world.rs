@@ -339,6 +339,11 @@ impl World {
                 Pool::feasible(&pools, &asked, &[]).map_or_else(|most| most, |()| "yes".to_owned())
             }
             "worker" => render::worker(&state.worker(line.get("name").unwrap()).unwrap()),
+            "lost" => {
+                let lost = state.lost_workers("", state.time_ms());
+                let lines = lost.map(|worker| format!("{} ({})", worker.name, worker.reason));
+                format!("[{}]", Vec::from_iter(lines).join(", "))
+            }
             "queue" => {
                 let queue = state.queue(line.get("name").unwrap_or("default"));
                 queue.map_or_else(|| "not found".to_owned(), |queue| render::queue(&queue))
