@@ -68,6 +68,8 @@ pub struct Config {
     pub parameters: Arc<Parameters>,
     /// The total resources available to tasks.
     pub capacity: Capacity,
+    /// Whether the scratch space is configured, and not measured.
+    pub has_scratch_size: bool,
     /// The machine's cards, as they were last seen.
     pub(crate) gpus: Inventory,
     /// The worker's labels, for display and for constraints.

@@ -13,7 +13,6 @@ mod failed_files;
 mod gpus;
 mod input;
 mod logs;
-mod mount_labels;
 mod nodes;
 mod outputs;
 mod prefetches;
@@ -169,7 +168,6 @@ struct Agent {
     keeper_knows_accounts: bool,
     old_keeper: contact::OldKeeper,
     keeper_knows_terminals: bool,
-    outdated_session: Option<u64>,
     /// Fork servers that this keeper knows.
     servers_told: HashSet<Bytes>,
     spools: Spools,
@@ -278,7 +276,6 @@ impl Agent {
         self.sample_output();
 
         self.replace_old_keeper();
-        self.replace_outdated_session();
 
         self.works.give_up(|key| self.core.is_cancelled(key));
         // A prefetch is reported once its task is granted.

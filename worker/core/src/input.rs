@@ -14,6 +14,8 @@ pub struct Settings {
     pub labels: Vec<(String, String)>,
     /// The total resources available to tasks.
     pub capacity: Capacity,
+    /// Whether the scratch space is configured, and not measured.
+    pub has_scratch_size: bool,
     /// The release, e.g. `0.1.0`.
     pub version: String,
     /// The commit that the program was built from.

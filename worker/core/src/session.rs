@@ -184,6 +184,7 @@ impl Core {
             pool: self.settings.pool.clone(),
             labels: self.settings.labels.iter().cloned().collect(),
             capacity: Some(self.settings.capacity),
+            has_scratch_size: self.settings.has_scratch_size,
             version: self.settings.version.clone(),
             machine: Some(self.settings.machine.clone()),
             knows_folders: true,

@@ -124,6 +124,7 @@ fn settings() -> Settings {
         commit: String::new(),
         machine: Machine::default(),
         jitter: 0,
+        has_scratch_size: true,
     }
 }
 

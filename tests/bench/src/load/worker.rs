@@ -212,6 +212,7 @@ impl Worker {
             version: "bench".to_owned(),
             machine: None,
             knows_folders: false,
+            has_scratch_size: true,
             gpu_fault: String::new(),
             commit: String::new(),
         }))

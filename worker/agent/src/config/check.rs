@@ -274,6 +274,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
         Some(text) => mib("memory", &text)?,
         None => machine::memory_mib(),
     };
+    let has_scratch_size = written.scratch_size.is_some();
     let scratch_gib = match written.scratch_size {
         Some(text) => mib("scratch_size", &text)? / 1024,
         None => machine::free_disk_gib(&scratch),
@@ -309,6 +310,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
         input_servers,
         secrets_dir,
         parameters: Arc::new(Parameters::new(written.s3_region.clone())),
+        has_scratch_size,
         capacity: Capacity {
             cpu_milli,
             memory_mib,

@@ -70,7 +70,7 @@ impl Agent {
         self.keeper = None;
         self.step(Input::KeeperLost);
         if self.users.is_some() {
-            // A session keeps the labels that it began with, and those of the sandbox and of images are new.
+            // Before rules 12, a session keeps the labels that it began with, and those of the sandbox and of images are new.
             tracing::info!(
                 "giving up the idle session on purpose, to join with the labels of the new release"
             );

@@ -12,7 +12,7 @@ use tokio::{runtime::Handle, sync::mpsc};
 use worker_core::{Core, Settings};
 use worker_keeper::protocol::Sandbox;
 
-use super::{Agent, Event, contact::OldKeeper, logs, mount_labels};
+use super::{Agent, Event, contact::OldKeeper, logs};
 use crate::{
     attempt::{
         cleanup::Sweeper, destinations::Destinations, exec::Execs, fork_server, launch::Launcher,
@@ -133,7 +133,6 @@ pub(super) fn open(
         keeper_knows_accounts: false,
         old_keeper: OldKeeper::None,
         keeper_knows_terminals: false,
-        outdated_session: mount_labels::outdated_session(&config),
         servers_told: HashSet::new(),
         spools: Spools::new(tasks.clone()),
         execs: Execs::new(&config.state_dir),
@@ -235,6 +234,7 @@ fn core_settings(config: &Config, jitter: u64) -> anyhow::Result<Settings> {
         pool: config.pool.clone(),
         labels: config.labels.clone().into_iter().collect(),
         capacity: config.capacity,
+        has_scratch_size: config.has_scratch_size,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         commit: env!("BUILD_COMMIT").to_owned(),
         machine,
