@@ -11,6 +11,10 @@ locals {
       metric = "OldestWaitingTask", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.waiting_hours * 3600, minutes = 15
       advice = "A task that was submitted over ${var.alarms.waiting_hours} hours ago still waits for a worker. `millgrid explain JOB` says why."
     }
+    worker-lost = {
+      metric = "LostWorkers", statistic = "Minimum", comparison = "GreaterThanThreshold", threshold = 0, minutes = 30
+      advice = "For 30 minutes a worker has been lost, and no pool has removed its machine. `millgrid worker ls` names it."
+    }
     disk = {
       metric = "DiskFree", statistic = "Minimum", comparison = "LessThanThreshold", threshold = var.alarms.disk_free_gib * pow(2, 30), minutes = 3
       advice = "A coordinator has less than ${var.alarms.disk_free_gib} GiB free; `millgrid doctor` names it. Enlarge its volume before new jobs are refused."

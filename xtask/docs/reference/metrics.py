@@ -32,6 +32,7 @@ With `cloudwatch_grid` set, coordinators publish these to the namespace `Millgri
 | `BackupAge` | all | Seconds for which changes have been waiting for a backup. |
 | `BackupFailures` | all | Backups that failed since the previous report. |
 | `OldestWaitingTask` | the leader | Seconds since the oldest waiting task was submitted. |
+| `LostWorkers` | the leader | Workers that were lost in the last hour, and are neither back nor cordoned. |
 | `StateMemory` | the leader | Percent of the state's memory limit that is used or reserved. |
 | `PoolStuck` | the leader | Seconds for which a pool has been unable to grow or shrink. |
 | `TasksQueued` | the leader | Tasks that are waiting or queued. |

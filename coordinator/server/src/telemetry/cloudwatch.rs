@@ -122,6 +122,11 @@ async fn measure(member: &Member, running: &Running, leading: bool) -> Vec<Datum
                 figures.backlog.memory.percent(),
             ),
             (
+                "LostWorkers",
+                StandardUnit::Count,
+                figures.workers.of(proto::v1::WorkerState::Lost),
+            ),
+            (
                 "TasksQueued",
                 StandardUnit::Count,
                 figures.backlog.queued_tasks,

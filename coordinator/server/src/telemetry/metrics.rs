@@ -1,6 +1,7 @@
 //! The coordinator's metrics, as OpenMetrics. Base units; no job, task or worker is a label.
 
 mod outboxes;
+mod workers;
 
 use std::{
     sync::{
@@ -16,7 +17,7 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use self::outboxes::OutboxMetrics;
+use self::{outboxes::OutboxMetrics, workers::WorkerMetrics};
 use super::outbox::{Destination, Health};
 use crate::cluster::member::{Member, Running};
 
@@ -32,6 +33,7 @@ pub struct Metrics {
     evictions: Total,
     lost_cpu_seconds: Total,
     outboxes: OutboxMetrics,
+    workers: WorkerMetrics,
     scraped: Vec<Scraped>,
 }
 
@@ -218,6 +220,11 @@ const GAUGES: &[(&str, &str, Value)] = &[
         "The highest spending of any budget, in percent of its limit",
         |member| member.figures().highest_budget_percent,
     ),
+    (
+        "workers_token_expiring",
+        "At the leader: workers whose token is used up, has expired, or expires within a week",
+        |member| member.figures().workers_with_expiring_token,
+    ),
     ("sessions", "Sessions of workers", |member| {
         member.figures().sessions
     }),
@@ -380,6 +387,7 @@ impl Default for Metrics {
         }
         Self {
             outboxes: OutboxMetrics::register(&mut registry),
+            workers: WorkerMetrics::register(&mut registry),
             registry,
             log_sync,
             snapshot,
@@ -438,6 +446,7 @@ impl Metrics {
             }
             let backlog = running.figures().backlog;
             self.outboxes.update(&backlog);
+            self.workers.update(&running.figures().workers);
             self.evictions.follow(backlog.evictions);
             self.lost_cpu_seconds.follow(backlog.lost_cpu_ms / 1_000);
             for one in &self.scraped {
