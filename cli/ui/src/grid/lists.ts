@@ -86,7 +86,7 @@ export function useResults(request: Plain<MessageInitShape<typeof ListResultsReq
 export function useWorkers() {
   const load = (signal: AbortSignal) =>
     fill(MAX_ITEMS, "", async (paging) => {
-      const page = await call(WorkerService.method.listWorkers, paging, signal);
+      const page = await call(WorkerService.method.listWorkers, { ...paging, includeLost: true }, signal);
       return { items: page.workers, next: page.nextPageToken };
     });
   return useLoad("workers", load, { every: 5 });

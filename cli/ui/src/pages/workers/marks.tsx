@@ -15,8 +15,9 @@ export type Resource = keyof typeof RESOURCES;
 
 /** The amount that tasks have reserved on these workers, and their capacity. */
 export function reserved(workers: Worker[], resource: Resource): [used: number, total: number] {
+  const present = workers.filter(({ state }) => state !== WorkerState.LOST);
   const sum = (part: "capacity" | "free") =>
-    workers.reduce((sum, worker) => sum + Number(worker[part]?.[resource] ?? 0), 0);
+    present.reduce((sum, worker) => sum + Number(worker[part]?.[resource] ?? 0), 0);
   return [sum("capacity") - sum("free"), sum("capacity")];
 }
 

@@ -45,6 +45,8 @@ export function WorkerPage({ name }: { name: string }) {
                   ["Joined", <When time={worker.joinTime} />],
                   ["Version", worker.version],
                   ["Certificate expires", worker.certificateExpireTime && <When time={worker.certificateExpireTime} />],
+                  ["Token expires", worker.tokenExpireTime && <When time={worker.tokenExpireTime} />],
+                  ["Token", worker.tokenIsSpent ? "Expired or used up: it can't rejoin after hours off" : ""],
                   ["Reason", worker.reason],
                 ]}
               />
