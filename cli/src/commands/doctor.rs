@@ -1,5 +1,6 @@
 //! `millgrid doctor`
 
+mod absences;
 mod aws;
 mod backups;
 mod disks;
@@ -357,6 +358,7 @@ async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
     if let Ok(workers) = grid.workers().all().await {
         findings.push(self::workers(&workers));
     }
+    findings.extend(absences::findings(&grid).await);
     findings.extend(backups::finding(&grid, &status.unwrap_or_default()).await);
     Ok(findings)
 }

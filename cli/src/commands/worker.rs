@@ -3,9 +3,14 @@
 use cli_base::{
     connection::{context::Context, worker_names},
     failure::Failure,
-    view::{output, worker::Worker},
+    view::{
+        output,
+        worker::{TOKEN_ADVICE, Worker},
+    },
 };
-use proto::v1::{CordonWorkerRequest, DrainWorkerRequest, GetWorkerRequest, UncordonWorkerRequest};
+use proto::v1::{
+    CordonWorkerRequest, DrainWorkerRequest, GetWorkerRequest, UncordonWorkerRequest, WorkerState,
+};
 
 /// The verbs of worker.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -14,13 +19,13 @@ use proto::v1::{CordonWorkerRequest, DrainWorkerRequest, GetWorkerRequest, Uncor
   millgrid worker show worker-1 -o json
   millgrid worker cordon worker-1 --reason 'odd disk'     # until it is uncordoned
   millgrid worker uncordon worker-1                       # also ends a quarantine
-  millgrid worker drain worker-1 --reason 'kernel update' # until it rejoins")]
+  millgrid worker drain worker-1 --reason 'kernel update' # until it has been off for a minute")]
 pub enum Verb {
-    /// List all workers
+    /// List all workers; lost ones too, except with `-o id`
     Ls,
     /// Show workers
     Show(Names),
-    /// Stop assigning tasks to workers until they rejoin; running tasks continue
+    /// Stop assigning tasks to workers until their sessions end; running tasks continue
     Drain {
         #[command(flatten)]
         names: Names,
@@ -28,7 +33,7 @@ pub enum Verb {
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
-    /// Stop assigning tasks to workers until they are uncordoned
+    /// Stop assigning tasks to workers until they are uncordoned, even across reboots
     Cordon {
         #[command(flatten)]
         names: Names,
@@ -72,7 +77,12 @@ impl Names {
 }
 
 async fn list(grid: &client::Grid, context: &Context) -> Result<(), Failure> {
-    let workers = grid.workers().all().await?;
+    // A bare name doesn't show that its worker is lost, and scripts pass it on to other commands.
+    let workers = match context.output.asked() {
+        Some(output::Format::Id) => grid.workers().all().await?,
+        _ => grid.workers().all_with_lost().await?,
+    };
+
     let rows: Vec<Worker> = workers.iter().map(Worker::from).collect();
     context.output.rows(&rows)
 }
@@ -109,6 +119,7 @@ async fn drain(
 
         rows.push(Worker::from(&grid.workers().drain(request).await?));
         context.done(&format!("worker {name} gets no new tasks"));
+        warn_of_token(name, grid, context).await;
     }
     Ok(rows)
 }
@@ -131,8 +142,21 @@ async fn cordon(
         context.done(&format!(
             "worker {name} gets no new tasks until it is uncordoned"
         ));
+        warn_of_token(name, grid, context).await;
     }
     Ok(rows)
+}
+
+/// Warns before a worker is turned off if it may be unable to rejoin.
+async fn warn_of_token(name: String, grid: &client::Grid, context: &Context) {
+    if let Ok(worker) = grid.workers().get(GetWorkerRequest { name }).await
+        && let Some(remark) = Worker::from(&worker).token_remark()
+    {
+        context.note(&format!(
+            "warning: worker {}: {remark}; {TOKEN_ADVICE}",
+            worker.name
+        ));
+    }
 }
 
 async fn uncordon(
@@ -147,8 +171,12 @@ async fn uncordon(
             name: name.clone(),
         };
 
-        rows.push(Worker::from(&grid.workers().uncordon(request).await?));
-        context.done(&format!("worker {name} gets tasks again"));
+        let worker = grid.workers().uncordon(request).await?;
+        rows.push(Worker::from(&worker));
+        context.done(&match worker.state() {
+            WorkerState::Lost => format!("worker {name} gets tasks again when it is back"),
+            _ => format!("worker {name} gets tasks again"),
+        });
     }
     Ok(rows)
 }

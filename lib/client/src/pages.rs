@@ -83,7 +83,22 @@ impl Queues<'_> {
 impl Workers<'_> {
     /// All workers, by name.
     pub async fn all(self) -> Result<Vec<v1::Worker>, Error> {
-        let mut request = v1::ListWorkersRequest::default();
+        self.all_pages(v1::ListWorkersRequest::default()).await
+    }
+
+    /// All workers, and those that were lost lately or are cordoned while they are away, by name.
+    pub async fn all_with_lost(self) -> Result<Vec<v1::Worker>, Error> {
+        self.all_pages(v1::ListWorkersRequest {
+            include_lost: true,
+            ..Default::default()
+        })
+        .await
+    }
+
+    async fn all_pages(
+        self,
+        mut request: v1::ListWorkersRequest,
+    ) -> Result<Vec<v1::Worker>, Error> {
         let mut workers = Vec::new();
         loop {
             let page = self.list(request.clone()).await?;

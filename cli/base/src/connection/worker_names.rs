@@ -5,7 +5,7 @@
 
 use proto::{
     constraint::WORKER_LABEL,
-    v1::{Constraint, Worker},
+    v1::{Constraint, Worker, WorkerState},
 };
 use tonic::Code;
 
@@ -50,12 +50,18 @@ pub async fn resolve_constraints(
 /// The name of the worker that has this name, or else of the only one on this host. A name that means no worker is
 /// returned as it is, because that worker may join later.
 pub fn full_name(workers: &[Worker], name: &str) -> Result<String, Failure> {
-    let names = || workers.iter().map(|worker| worker.name.as_str());
-    if names().any(|known| known == name) {
+    if workers.iter().any(|worker| worker.name == name) {
         return Ok(name.to_owned());
     }
 
-    let on_host: Vec<&str> = names().filter(|known| is_on_host(known, name)).collect();
+    // A host that was set up again has a new worker, and its old one is still listed.
+    let (lost, present): (Vec<&Worker>, Vec<&Worker>) = workers
+        .iter()
+        .filter(|worker| is_on_host(&worker.name, name))
+        .partition(|worker| worker.state() == WorkerState::Lost);
+    let meant = if present.is_empty() { lost } else { present };
+
+    let on_host: Vec<&str> = meant.iter().map(|worker| worker.name.as_str()).collect();
     match on_host.as_slice() {
         [] => Ok(name.to_owned()),
         [only] => Ok((*only).to_owned()),
@@ -65,7 +71,7 @@ pub fn full_name(workers: &[Worker], name: &str) -> Result<String, Failure> {
 
 /// All workers, or none for a caller that may not list them, such as a task.
 async fn visible_workers(grid: &client::Grid) -> Result<Vec<Worker>, Failure> {
-    match grid.workers().all().await {
+    match grid.workers().all_with_lost().await {
         Ok(workers) => Ok(workers),
         Err(error) if error.code() == Code::PermissionDenied => Ok(Vec::new()),
         Err(error) => Err(error.into()),

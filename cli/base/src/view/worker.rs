@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use proto::v1;
+use proto::{v1, workers::TOKEN_WARNING_S};
 use serde::Serialize;
 
 use super::{
     Column, Row, or_dash, pairs, text,
-    times::{Moment, age, certificate_remark, local, moment},
+    times::{Moment, age, between, certificate_remark, local, moment},
 };
-use crate::grammar::words::Word;
+use crate::grammar::{duration, words::Word};
 
 /// A worker as JSON has it.
 #[derive(Debug, Serialize)]
@@ -24,6 +24,12 @@ pub struct Worker {
     join_time: Moment,
     reason: Option<String>,
     certificate_expire_time: Moment,
+    /// The expiry of the token with which it joined, while that is usable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token_expire_time: Moment,
+    /// That token has expired or is used up.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    token_is_spent: bool,
     release: Option<String>,
     commit: Option<String>,
     /// Whether the certificate is renewed automatically.
@@ -69,6 +75,8 @@ impl From<&v1::Worker> for Worker {
             join_time: moment(worker.join_time),
             reason: text(&worker.reason),
             certificate_expire_time: moment(worker.certificate_expire_time),
+            token_expire_time: moment(worker.token_expire_time),
+            token_is_spent: worker.token_is_spent,
             release: text(&worker.version),
             commit: text(&worker.commit),
             renewed: worker.certificate_is_renewed,
@@ -76,7 +84,22 @@ impl From<&v1::Worker> for Worker {
     }
 }
 
+/// What to do about a [`Worker::token_remark`].
+pub const TOKEN_ADVICE: &str = "a worker needs a valid token to rejoin once its certificate has expired, which takes 4 to 12 hours \
+    off by default; configure a new one from `millgrid token create --role worker`";
+
 impl Worker {
+    /// A warning about the token with which it joined; `None` if there is time.
+    pub fn token_remark(&self) -> Option<String> {
+        if self.token_is_spent {
+            return Some("its token has expired or is used up".to_owned());
+        }
+
+        let left = between(jiff::Timestamp::now(), self.token_expire_time?);
+        let is_soon = left.as_secs() < TOKEN_WARNING_S.unsigned_abs();
+        is_soon.then(|| format!("its token expires in {}", duration::short(left)))
+    }
+
     /// A line on what holds in the sandbox of its tasks; `None` if the worker doesn't say.
     pub fn sandbox(&self) -> Option<String> {
         let part = |(name, value): (&String, &String)| {
@@ -142,8 +165,9 @@ impl Row for Worker {
             super::cluster::release_cell(worker.release.as_deref(), worker.commit.as_deref())
         }),
         ("REASON", |worker| {
-            let remark =
-                certificate_remark(worker.certificate_expire_time).filter(|_| !worker.renewed);
+            let remark = certificate_remark(worker.certificate_expire_time)
+                .filter(|_| !worker.renewed)
+                .or_else(|| worker.token_remark());
             let reason: Vec<&str> = worker
                 .reason
                 .iter()

@@ -289,15 +289,17 @@ async fn set_cordon(
         return Ok(());
     }
 
+    // A lost worker isn't found here, and its cordon can be lifted all the same.
     let worker = grid
         .workers()
         .get(GetWorkerRequest { name: name.clone() })
-        .await?;
-    if matches!(worker.state(), WorkerState::Draining | WorkerState::Drained) {
+        .await;
+    let state = worker.map(|worker| worker.state());
+    if matches!(state, Ok(WorkerState::Draining | WorkerState::Drained)) {
         return Err(Failure::conflict(format!(
             "worker {name} was drained by `millgrid worker drain`"
         ))
-        .hint("restart it, so that it joins again"));
+        .hint(proto::workers::END_DRAIN_HINT));
     }
     grid.workers()
         .uncordon(UncordonWorkerRequest { request_id, name })
