@@ -33,6 +33,7 @@ impl World {
             let next_us = self.random.skewed(2_000_000);
             return self.after(next_us, Event::Fault);
         }
+        self.maybe_reduce_worker();
         self.maybe_break_gpu();
         let member = self.random.below(3) as usize;
         let worker = self.random.below(self.workers.len() as u64) as usize;
@@ -265,6 +266,13 @@ pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Optio
                 *command = Command {
                     command: Some(command::Command::NoteSilence(note)),
                 };
+            }
+            Some(command::Command::ResumeSession(resume)) if plant == Plant::DescriptionKept => {
+                let note = NoteSilence {
+                    session: resume.session,
+                    silent: false,
+                };
+                command.command = Some(command::Command::NoteSilence(note));
             }
             Some(command::Command::OpenSession(open)) if plant == Plant::MachinesIgnored => {
                 open.machine = None

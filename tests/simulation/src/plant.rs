@@ -28,6 +28,8 @@ pub enum Plant {
     GrantsLost,
     /// The end of a session isn't proposed.
     SessionsOutlive,
+    /// As under rules 11, a resumed session keeps the description with which it began.
+    DescriptionKept,
     /// A keeper starts at once what it was to start after another.
     KeeperHurries,
     /// A keeper forgets the deadline of its session when its agent comes back.
@@ -98,6 +100,7 @@ impl Plant {
                 | Self::WeightsIgnored
                 | Self::GrantsLost
                 | Self::SessionsOutlive
+                | Self::DescriptionKept
                 | Self::MachinesIgnored
         ) || self.needs_features()
             || self.needs_shared_grid()

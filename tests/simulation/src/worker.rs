@@ -22,6 +22,9 @@ pub(crate) const INSTANCE_TYPE: &str = "simulated";
 pub(crate) struct Worker {
     pub(crate) name: String,
     pub(crate) capacity: Capacity,
+    /// The CPUs that the agent offers, if not all.
+    pub(crate) offered_cpu_milli: Option<u64>,
+    pub(crate) lacks_sandbox: bool,
     /// The pool that has started the machine, if one has.
     pub(crate) pool: Option<String>,
     /// The worker's zone, if it runs multi-node jobs.
@@ -84,6 +87,8 @@ impl Worker {
         Self {
             name: format!("worker-{number}"),
             capacity,
+            offered_cpu_milli: None,
+            lacks_sandbox: false,
             zone: None,
             pool: None,
             agent: None,
@@ -167,13 +172,21 @@ impl Worker {
                 ("instance_type", INSTANCE_TYPE),
             ])
             .chain(task_inputs)
+            .chain(
+                self.lacks_sandbox
+                    .then_some((proto::labels::SANDBOX, "off")),
+            )
             .chain(self.pool.as_ref().map(|_| ("machine", &*self.name)));
         let settings = Settings {
             pool: self.pool.as_deref().unwrap_or("local").to_owned(),
             labels: labels
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .collect(),
-            capacity: self.capacity,
+            capacity: Capacity {
+                cpu_milli: self.offered_cpu_milli.unwrap_or(self.capacity.cpu_milli),
+                ..self.capacity
+            },
+            has_scratch_size: true,
             version: "0.2.0".to_owned(),
             commit: String::new(),
             machine: Machine {

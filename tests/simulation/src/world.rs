@@ -9,6 +9,7 @@ mod gpus;
 mod history;
 mod members;
 mod parking;
+mod restarts;
 mod script;
 mod spending;
 mod stalls;
@@ -180,6 +181,9 @@ pub(crate) enum Event {
         worker: usize,
     },
     Heal,
+    WorkerRestored {
+        worker: usize,
+    },
     Calm,
     CheckLeader,
     Watch,
@@ -210,6 +214,8 @@ pub struct World {
     peaceful: bool,
     /// Whether this seed has removals, requeues and an outbox.
     has_extras: bool,
+    /// Whether agents restart with other descriptions.
+    has_restarts: bool,
     /// The destination that takes nothing until all other work is done.
     pub(crate) stalled: Option<proto::v1::Destination>,
     /// The share of the fleet's calls in which it throttles the starts.
@@ -280,6 +286,7 @@ impl World {
         let mut world = Self {
             clients,
             has_extras,
+            has_restarts: restarts::are_in(seed, plant),
             stalled: extras::stalled_in(seed),
             has_spending,
             has_features,
@@ -350,6 +357,7 @@ impl World {
             peer_order: BTreeMap::new(),
             peaceful: false,
             has_extras: false,
+            has_restarts: false,
             stalled: None,
             throttling_permille: 0,
             refusal: None,
@@ -550,6 +558,7 @@ impl World {
             | Event::RightClock { .. }
             | Event::GpuRepaired { .. }
             | Event::Heal
+            | Event::WorkerRestored { .. }
             | Event::Calm
             | Event::CheckLeader
             | Event::Watch => 0,
@@ -750,6 +759,7 @@ impl World {
             Event::RightClock { member } => self.members[member].clock_off_ms = 0,
             Event::GpuRepaired { worker } => self.set_gpu_fault(worker, ""),
             Event::Heal => self.network.heal(),
+            Event::WorkerRestored { worker } => self.reconfigure(worker, false),
             Event::Calm => {
                 self.network.loss_permille = 0;
                 self.network.repeat_permille = 0;

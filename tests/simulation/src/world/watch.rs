@@ -157,6 +157,7 @@ impl World {
         one.agent.is_some()
             && !paused
             && connected
+            && !one.lacks_sandbox
             && accepts
             && one.gpu_fault.is_empty()
             && self.network.reaches_all_members(worker)
