@@ -219,7 +219,7 @@ class Day:
         until("the pool is full", lambda: len(self._workers() & set(self.account.instances)) >= MACHINES)
 
     def _workers(self) -> set[str]:
-        return {worker["name"] for worker in ask("worker", "ls")}
+        return {worker["name"] for worker in ask("worker", "ls") if worker["state"] != "lost"}
 
     def _output(self, job: int, index: int) -> int | None:
         s3 = self.account.client("s3")

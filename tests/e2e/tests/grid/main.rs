@@ -51,6 +51,7 @@ mod live_views;
 mod locality;
 mod logs;
 mod machines;
+mod maintenance;
 mod members;
 mod needs;
 mod nodes;

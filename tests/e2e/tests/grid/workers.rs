@@ -67,15 +67,21 @@ fn tasks_of_a_lost_worker_run_elsewhere_except_those_that_may_not() {
     }
     let starts = grid.lines("worker-starts");
     assert_eq!(starts.len(), 4 + again_lost.len(), "{starts:?}");
-    let state = eventually("the worker is given up", SHORT_TIMEOUT, || {
-        let output = grid.millgrid(["worker", "show", &lost, "-o", "json"]);
-        if output.code == 3 {
-            Some("gone".to_owned())
-        } else {
-            Some(text(&output.json(), "state").to_owned())
-        }
+    let listed = eventually("the worker is given up", SHORT_TIMEOUT, || {
+        let workers = grid.json(&["worker", "ls"]);
+        workers
+            .as_array()?
+            .iter()
+            .find(|worker| worker["state"] == "lost")
+            .cloned()
     });
-    assert_ne!(state, "ready", "{lost}");
+    assert_eq!(text(&listed, "name"), lost);
+    grid.millgrid(["worker", "show", &lost])
+        .exits(3)
+        .complains(&["is lost"]);
+    let report = grid.millgrid(["doctor"]).stdout;
+    assert!(report.contains("lost workers"), "{report}");
+
     grid.dev("restart", &[&lost]).ok();
     let id = grid.submit(&["--array", "0-3", "--", "sleep", "1"]);
     until("it works again", SHORT_TIMEOUT, || {

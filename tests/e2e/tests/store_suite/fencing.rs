@@ -52,6 +52,7 @@ pub fn a_lost_attempt_publishes_nothing(grid: &Grid, paused: &PausedAttempt) {
     assert_eq!(task["attempt_list"][0]["cause"], "worker_lost", "{task}");
 
     fs::write(grid.file(GATE), "").unwrap();
+    grid.millgrid(["worker", "uncordon", &paused.worker]).ok();
     grid.dev("resume", &[&paused.worker]).ok();
     until("the worker has dropped the lost attempt", TIMEOUT, || {
         !paused.directory.exists()
