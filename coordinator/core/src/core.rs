@@ -176,8 +176,8 @@ impl Core {
     /// Counts for the metrics.
     pub fn figures(&self) -> Metrics {
         Metrics {
-            workers: self.sessions.census().by_state,
-            workers_with_expiring_token: self.sessions.census().with_expiring_token,
+            workers: self.sessions.census().by_state(),
+            workers_with_expiring_token: self.sessions.census().with_expiring_token(),
             attached_sessions: self.sessions.attached() as u64,
             watches: self.watches.len() as u64,
             granted_tasks: self.planning.granted_tasks(),

@@ -12,13 +12,21 @@ const INTERVAL_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Census {
-    pub by_state: WorkerCounts,
-    /// Connected workers whose token is spent or expires soon.
-    pub with_expiring_token: u64,
+    by_state: WorkerCounts,
+    with_expiring_token: u64,
     due_ms: u64,
 }
 
 impl Census {
+    pub(crate) fn by_state(&self) -> WorkerCounts {
+        self.by_state
+    }
+
+    /// The number of connected workers whose token is spent or expires soon.
+    pub(crate) fn with_expiring_token(&self) -> u64 {
+        self.with_expiring_token
+    }
+
     /// Counts again, if that is due. `tokens` has the token's id for each worker that has joined with one.
     pub(super) fn update<'a>(&mut self, context: &Context, tokens: impl Iterator<Item = &'a str>) {
         if context.now_ms() < self.due_ms {
