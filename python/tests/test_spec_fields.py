@@ -6,7 +6,6 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-
 from millgrid._ship.archives import Archives
 from millgrid._spec import Options, build
 from millgrid._wire import jobs

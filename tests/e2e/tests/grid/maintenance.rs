@@ -25,7 +25,7 @@ fn a_restart_updates_a_worker_and_a_cordon_outlasts_a_reboot() {
     grid.set(WORKER, "MILLGRID_WORKER_CPUS", "4");
     grid.start_one(WORKER);
 
-    let needs_new = grid.submit(&["--constraint", "disk=new", "--cpus", "3", "--", "true"]);
+    let needs_new = grid.submit(&["--constraint", "disk=new", "--cpus", "2", "--", "true"]);
     grid.succeeds(needs_new, SHORT_TIMEOUT);
     let needs_old = grid.submit(&["--constraint", "disk=old", "--", "true"]);
     assert_eq!(grid.reasons(needs_old), ["constraint"]);
