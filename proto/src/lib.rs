@@ -16,6 +16,7 @@
 
 pub mod archives;
 pub mod budget;
+pub mod capabilities;
 #[cfg(feature = "grpc")]
 pub mod codec;
 pub mod constraint;
@@ -48,6 +49,7 @@ pub mod template;
 mod transience;
 pub mod web;
 pub mod wire;
+pub mod workers;
 
 /// The public API.
 pub mod v1 {

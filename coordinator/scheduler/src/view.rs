@@ -10,6 +10,7 @@ mod revisions;
 mod stragglers;
 mod tasks;
 mod totals;
+mod workers;
 
 pub use self::grid::Backlog;
 pub use self::insights::{Grouping, JobVersion, TimelineQuery};
@@ -17,6 +18,7 @@ pub use self::readers::Reader;
 pub use self::results::{ResultChange, TaskOutputs};
 pub(crate) use self::tasks::state_of;
 pub use self::totals::{Inherited, Totals};
+pub use self::workers::WorkerCounts;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -91,14 +93,6 @@ pub struct SessionView {
     pub draining: bool,
     /// Whether the worker's machine is known.
     pub on_machine: bool,
-    /// Whether the session has the label `archives`.
-    pub has_archives: bool,
-    /// Whether the session has the label `results`.
-    pub has_results: bool,
-    /// Whether the session has the label `task_inputs`.
-    pub has_task_inputs: bool,
-    /// Whether the session has the label `stall`.
-    pub has_stall: bool,
     /// The worker's full disk, as it was noted last.
     pub full_disk: Option<Arc<str>>,
     /// The fault of the worker's GPUs, as it was noted last.

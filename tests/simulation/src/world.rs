@@ -9,6 +9,7 @@ mod gpus;
 mod history;
 mod members;
 mod parking;
+mod restarts;
 mod script;
 mod sick_disks;
 mod spending;
@@ -181,6 +182,9 @@ pub(crate) enum Event {
         worker: usize,
     },
     Heal,
+    WorkerRestored {
+        worker: usize,
+    },
     Calm,
     CheckLeader,
     Watch,
@@ -213,6 +217,8 @@ pub struct World {
     sick_disks: Option<SickDisks>,
     /// Whether this seed has removals, requeues and an outbox.
     has_extras: bool,
+    /// Whether agents restart with other descriptions.
+    has_restarts: bool,
     /// The destination that takes nothing until all other work is done.
     pub(crate) stalled: Option<proto::v1::Destination>,
     /// The share of the fleet's calls in which it throttles the starts.
@@ -283,6 +289,7 @@ impl World {
         let mut world = Self {
             clients,
             has_extras,
+            has_restarts: restarts::are_in(seed, plant),
             stalled: extras::stalled_in(seed),
             sick_disks: SickDisks::of(seed, plant),
             has_spending,
@@ -355,6 +362,7 @@ impl World {
             peaceful: false,
             sick_disks: None,
             has_extras: false,
+            has_restarts: false,
             stalled: None,
             throttling_permille: 0,
             refusal: None,
@@ -558,6 +566,7 @@ impl World {
             | Event::RightClock { .. }
             | Event::GpuRepaired { .. }
             | Event::Heal
+            | Event::WorkerRestored { .. }
             | Event::Calm
             | Event::CheckLeader
             | Event::Watch => 0,
@@ -758,6 +767,7 @@ impl World {
             Event::RightClock { member } => self.members[member].clock_off_ms = 0,
             Event::GpuRepaired { worker } => self.set_gpu_fault(worker, ""),
             Event::Heal => self.network.heal(),
+            Event::WorkerRestored { worker } => self.reconfigure(worker, false),
             Event::Calm => {
                 self.network.loss_permille = 0;
                 self.network.repeat_permille = 0;

@@ -202,6 +202,12 @@ impl State {
             .map(|session| session_view(id, session))
     }
 
+    /// Whether a session lives, and its worker has a label.
+    pub fn session_has_label(&self, id: u64, label: &str) -> bool {
+        let session = self.sessions.get(&id);
+        session.is_some_and(|session| session.descriptor.labels.contains_key(label))
+    }
+
     /// A session's current instructions: its leases, those among them that are to be stopped, and its publications. By
     /// job and task; the grant of an attempt stands before its kill.
     pub fn instructions_of(&self, session: u64) -> Vec<Instruction> {
@@ -355,16 +361,6 @@ fn session_view(id: u64, session: &Session) -> SessionView {
         silent_since_ms: session.silent_since_ms,
         draining: !session.accepts(),
         on_machine: session.descriptor.machine.is_some(),
-        has_archives: session
-            .descriptor
-            .labels
-            .contains_key(proto::archives::LABEL),
-        has_results: session
-            .descriptor
-            .labels
-            .contains_key(proto::results::LABEL),
-        has_task_inputs: session.descriptor.labels.contains_key(proto::inputs::LABEL),
-        has_stall: session.descriptor.labels.contains_key(proto::stall::LABEL),
         full_disk: session.full_disk.clone(),
         gpu_fault: session.descriptor.gpu_fault.clone(),
         rival: session.rival.clone(),
@@ -424,7 +420,8 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
     }
 }
 
-fn worker_view(id: u64, session: &Session) -> v1::Worker {
+/// A worker's state, and the reason for it.
+pub(super) fn condition(session: &Session) -> (WorkerState, Option<&Arc<str>>) {
     let descriptor = &session.descriptor;
     let idle = session.holds.is_empty();
     let quarantined = session.health.quarantined.as_ref();
@@ -447,6 +444,16 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
             None => (WorkerState::Ready, None),
         },
     };
+
+    if session.silent_since_ms.is_some() {
+        return (WorkerState::Silent, reason);
+    }
+    (state, reason)
+}
+
+fn worker_view(id: u64, session: &Session) -> v1::Worker {
+    let descriptor = &session.descriptor;
+    let (state, reason) = condition(session);
     let rival = session.rival.as_ref().map(|host| {
         format!("the machine `{host}` waits for this name; give it a certificate of its own, or stop one of the two")
     });
@@ -455,11 +462,6 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         .into_iter()
         .chain(rival)
         .collect();
-    let state = if session.silent_since_ms.is_some() {
-        WorkerState::Silent
-    } else {
-        state
-    };
     v1::Worker {
         name: descriptor.worker.to_string(),
         pool: descriptor.pool.clone(),
@@ -475,6 +477,8 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         // The certificate belongs to the worker's connection, which isn't in the state.
         certificate_expire_time: None,
         certificate_is_renewed: false,
+        token_expire_time: None,
+        token_is_spent: false,
         version: descriptor.version.clone(),
         commit: String::new(),
     }

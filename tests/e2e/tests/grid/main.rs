@@ -54,6 +54,7 @@ mod local_directories;
 mod locality;
 mod logs;
 mod machines;
+mod maintenance;
 mod members;
 mod needs;
 mod nodes;

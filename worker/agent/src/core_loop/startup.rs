@@ -12,7 +12,7 @@ use tokio::{runtime::Handle, sync::mpsc};
 use worker_core::{Core, Settings};
 use worker_keeper::protocol::Sandbox;
 
-use super::{Agent, contact::OldKeeper, logs, mount_labels};
+use super::{Agent, contact::OldKeeper, logs};
 use crate::{
     attempt::{cleanup::Sweeper, destinations::Destinations, exec::Execs, task_proxy, usage},
     cloudwatch::TaskLogs,
@@ -66,7 +66,7 @@ pub(super) fn open(
         .context("can't remove the files of former fork servers")?;
 
     let mut isolation = Isolation::open(&mut config)?;
-    let (environments, build_steps) = Environments::open(&mut config, isolation.sandbox.clone())
+    let (environments, build_steps) = Environments::open(&config, isolation.sandbox.clone())
         .context("can't open the store of Python environments")?;
     let any_user = isolation.any_user();
     let images = Images::open(&mut config, isolation.sandbox.as_ref(), any_user)
@@ -133,7 +133,6 @@ pub(super) fn open(
         keeper_knows_accounts: false,
         old_keeper: OldKeeper::None,
         keeper_knows_terminals: false,
-        outdated_session: mount_labels::outdated_session(&config),
         servers_told: HashSet::new(),
         spools: Spools::new(tasks.clone()),
         execs: Execs::new(&config.state_dir),
@@ -201,13 +200,8 @@ impl Isolation {
 
 /// Adds the labels of the features that every worker of this release has.
 fn add_feature_labels(config: &mut Config) {
-    for label in [
-        proto::results::LABEL,
-        proto::inputs::LABEL,
-        proto::stall::LABEL,
-    ] {
-        config.labels.insert(label.to_owned(), "on".to_owned());
-    }
+    let labels = proto::capabilities::built_in().map(|capability| capability.label_on());
+    config.labels.extend(labels);
 }
 
 /// A number that differs between workers and stays the same across restarts.
@@ -240,6 +234,7 @@ fn core_settings(config: &Config, jitter: u64) -> anyhow::Result<Settings> {
         pool: config.pool.clone(),
         labels: config.labels.clone().into_iter().collect(),
         capacity: config.capacity,
+        has_scratch_size: config.has_scratch_size,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         commit: env!("BUILD_COMMIT").to_owned(),
         machine,
