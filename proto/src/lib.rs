@@ -48,6 +48,7 @@ pub mod template;
 mod transience;
 pub mod web;
 pub mod wire;
+mod worker_failures;
 
 /// The public API.
 pub mod v1 {

@@ -237,6 +237,20 @@ pub const FIRST_QUARANTINE_MS: u64 = 600_000;
 pub const LONGEST_QUARANTINE_MS: u64 = 4 * 3_600_000;
 /// The interval at which an unconfirmed quarantine is checked for holding up another owner: 5 seconds.
 pub const QUARANTINE_REVIEW_MS: u64 = 5_000;
+/// Attempts of one job that must fail on a worker in a row before the worker is paused for that job.
+pub const STREAK_FAILURES: u32 = 3;
+/// Workers whose streaks of failures one job keeps. A job that fails on more than half as many pauses none.
+pub const STREAKS: usize = 256;
+/// Workers whose latest success a job with failures keeps.
+pub const STREAK_SUCCESSES: usize = 16;
+/// The shortest run time by which an attempt ends a streak, however quick its failures were: 3 seconds.
+pub const STREAK_MIN_RUN_MS: u64 = 3_000;
+/// The log time after its last failure at which a streak expires: an hour.
+pub const STREAK_MS: u64 = 3_600_000;
+/// A worker's first pause for a job, in log time: 10 seconds. It doubles with each trial task that fails.
+pub const FIRST_PAUSE_MS: u64 = 10_000;
+/// A worker's longest pause for a job, in log time: 10 minutes.
+pub const LONGEST_PAUSE_MS: u64 = 600_000;
 /// Shortest wait before a retry when none is asked for.
 pub const MIN_BACKOFF_MS: u64 = 1_000;
 /// Longest wait before a retry when none is asked for.
