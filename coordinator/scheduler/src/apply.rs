@@ -33,6 +33,7 @@ mod schedules;
 mod sessions;
 mod set_aside;
 mod set_job;
+mod streaks;
 mod stream;
 mod submit;
 mod timers;
@@ -466,6 +467,9 @@ impl<'s> Transition<'s> {
         indexes.set_deadlines(id, job);
         index_delay(delays, id, job);
         recount_tasks(indexes, queues, job);
+        if ends_now {
+            job.trim_streaks();
+        }
 
         if has_ended {
             self.state.weigh_for_history(id);

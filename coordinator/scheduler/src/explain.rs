@@ -74,6 +74,16 @@ impl State {
         summary += &wait.remarks;
         summary += &preemption::remark_on_evictions(job, ordinal);
 
+        let concerns_failures =
+            ordinal.is_none_or(|ordinal| job.tasks.place(ordinal) == TaskPhase::Failed);
+        let worker_failures = concerns_failures
+            .then(|| self.worker_failures(id))
+            .flatten();
+        if let Some(failures) = &worker_failures {
+            summary += "; ";
+            summary += &failures.describe(job.counts.failed.into());
+        }
+
         let state = match ordinal {
             Some(ordinal) => state_of(job, ordinal),
             None => task_state_of(job.state()),
@@ -100,6 +110,7 @@ impl State {
             out_of_date: None,
             attempts,
             attempts_index,
+            worker_failures,
             evicted_for: claimant.filter(|claimant| *claimant != 0),
         })
     }

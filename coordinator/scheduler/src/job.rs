@@ -19,6 +19,7 @@ mod settings;
 mod small_map;
 mod span;
 mod staged;
+mod streaks;
 mod tasks;
 mod text;
 
@@ -43,6 +44,7 @@ pub(crate) use self::{
     record::{Kill, Lease, Phase, Publication, Record},
     settings::{HasJobTerms, JobSettings, Rule, admit_job_settings, admit_time_limit, backoff_of},
     span::Span,
+    streaks::{RecentSuccess, Streak, Streaks},
     tasks::{CHUNK, Chunk, TaskPhase, Tasks},
     text::Text,
 };
@@ -170,6 +172,8 @@ pub(crate) struct RareFields {
     /// The reason for a cancel, a skip or an expired limit.
     pub reason: Option<Arc<str>>,
     pub failures: Failures,
+    /// The runs of failures on single workers; absent until an attempt fails.
+    pub streaks: Option<Arc<Streaks>>,
     /// The tasks' published outputs, by ordinal.
     pub outputs: Outputs,
     /// Bytes of all details among the facts of its attempts.

@@ -23,6 +23,7 @@ mod reservations;
 mod retries;
 mod serve;
 mod spread;
+mod trials;
 mod worker;
 
 use std::{

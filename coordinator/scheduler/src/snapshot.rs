@@ -9,6 +9,7 @@ mod evidence;
 mod gangs;
 mod history;
 mod records;
+mod streaks;
 
 pub(crate) use self::{
     encode::{chunk_of, job_of, published_of},

@@ -215,6 +215,7 @@ impl State {
             backoff,
             deadline,
             review,
+            self.indexes.pauses.next_review().map(|(due, _)| due),
             self.requests.next_timer_ms(),
             self.streams.next_timer_ms(),
             self.blobs.next_timer_ms(),

@@ -3,6 +3,7 @@
 mod grid;
 mod insights;
 mod jobs;
+mod pauses;
 mod readers;
 mod results;
 mod retries;

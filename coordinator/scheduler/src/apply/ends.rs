@@ -97,6 +97,7 @@ impl Transition<'_> {
     /// Decides what the end of an attempt means for its task, and carries that out.
     pub(super) fn conclude(&mut self, mut ending: Ending) -> End {
         self.settle_eviction(&mut ending);
+        let has_streaks = self.state.has(Feature::FailureStreaks);
 
         let State {
             jobs,
@@ -110,7 +111,10 @@ impl Transition<'_> {
         let end = decide_end(&mut ending, &job.settings, record, *time_ms);
 
         let fact = &ending.fact;
-        if fact.cause == Cause::ExitCode && end != End::Cancelled {
+        // A broken worker's quick failures would make long tasks pass for tiny ones.
+        let is_untypical =
+            has_streaks && job.may_blame_worker(fact) && !job.fails_on_most_workers();
+        if fact.cause == Cause::ExitCode && end != End::Cancelled && !is_untypical {
             job.runs.note(fact.run_ms);
         }
         if fact.start_ms.is_some()

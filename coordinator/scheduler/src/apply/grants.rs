@@ -306,6 +306,8 @@ fn is_eligible(descriptor: &WorkerDescriptor, requirements: &Requirements, rules
         Some(UnmetRequirement::Queue) => rules < Feature::QueueWorkers.since(),
         // Only the planner avoids such a worker, since replicas of older releases would grant the task.
         Some(UnmetRequirement::OldWorker) => true,
+        // The planner chooses a paused worker's trial tasks. A stale plan adds only the slots that were free before the pause.
+        Some(UnmetRequirement::Paused) => true,
     }
 }
 

@@ -259,8 +259,10 @@ impl Transition<'_> {
 
         let asked_cause = lease.kill.map(|kill| kill.cause);
         let killed = self.state.stop_cause(key, ended, asked_cause);
+        let mut streak_event = None;
         if killed.is_none() && self.state.end_bears_on_health(key.job_id, &fact) {
             self.note_health(session_id, key, &fact);
+            streak_event = self.state.streak_event(key.job_id, &lease, &fact);
         }
 
         self.end_attempt(Ending {
@@ -270,6 +272,9 @@ impl Transition<'_> {
             retryable: ended.retryable,
             manifest: manifest_to_publish(ended),
         });
+        if let Some(event) = streak_event {
+            self.note_streak_event(key, &lease, event);
+        }
         true
     }
 }

@@ -16,7 +16,7 @@ use proto::{
 };
 
 use super::{
-    Transition,
+    Transition, WorkKind,
     cancel::{given_back, selected},
 };
 use crate::{
@@ -177,6 +177,9 @@ impl Transition<'_> {
             }
         }
 
+        if self.state.kind_of_retry(retry) == WorkKind::ChangedRetry {
+            self.reset_streaks(id);
+        }
         self.revise(retry, rerun_successes);
         self.settle();
         self.weigh_dependencies(id);

@@ -420,6 +420,7 @@ impl Transition<'_> {
             session.cordoned = None;
             session.health = Health::default();
             self.state.sessions.cancel_review(id);
+            self.lift_pauses(&set.worker);
         }
 
         self.announce_session_change(id);

@@ -17,6 +17,7 @@ impl Transition<'_> {
         let mut count = self.end_due_backoffs(most);
         count += self.end_limits(most);
         count += self.review_quarantines(most);
+        count += self.review_due_streaks(most);
         count += self.state.requests.expire(self.state.time_ms);
         count += self.forget_expired_streams();
         count += self.forget_expired_blobs();

@@ -80,7 +80,7 @@ impl State {
         absent: Option<&[AbsentWorker]>,
     ) -> Option<Reason> {
         let job = self.jobs.get(id)?;
-        let requirements = self.requirements_of(job, ordinal);
+        let requirements = self.requirements_of(job, ordinal).without_pauses();
         if let Some(reason) = self.exceeded_limit(job, &requirements) {
             return Some(reason);
         }
@@ -260,6 +260,7 @@ fn describe_unmet(unmet: &UnmetRequirement<'_>, requirements: &Requirements) -> 
         UnmetRequirement::Constraint(constraint) => {
             format!("`{}`", constraint.describe().trim_end_matches("|mount:*"))
         }
+        UnmetRequirement::Paused => "a success of the job".to_owned(),
         UnmetRequirement::Queue => format!("access to queue `{}`", requirements.queue),
         UnmetRequirement::GpuFault => "working GPUs".to_owned(),
         UnmetRequirement::OldWorker => "a release that knows the job's options".to_owned(),

@@ -32,6 +32,8 @@ enum Obstacle {
     Constraint(String),
     /// The worker serves only another queue.
     OtherQueue,
+    /// The worker is paused for the job.
+    Paused,
     /// The worker's release lacks a feature of the job.
     OldWorker,
     /// The worker waits until its old keeper has no tasks.
@@ -78,6 +80,7 @@ impl State {
                 return Some(Obstacle::Constraint(constraint.describe()));
             }
             Some(UnmetRequirement::Queue) => return Some(Obstacle::OtherQueue),
+            Some(UnmetRequirement::Paused) => return Some(Obstacle::Paused),
             Some(UnmetRequirement::OldWorker) => return Some(Obstacle::OldWorker),
             Some(UnmetRequirement::GpuFault) => {
                 let fault = session.descriptor.gpu_fault.as_deref().unwrap_or_default();
@@ -108,6 +111,7 @@ impl State {
                 Some(UnmetRequirement::Constraint(constraint)) => Some(constraint.describe()),
                 Some(
                     UnmetRequirement::Queue
+                    | UnmetRequirement::Paused
                     | UnmetRequirement::OldWorker
                     | UnmetRequirement::GpuFault,
                 )

@@ -95,6 +95,11 @@ impl JobSettings {
             requeue_exit: self.requeue_exit,
             has_outputs: requirements.has_outputs,
             nodes: requirements.nodes,
+            paused_workers: requirements
+                .paused_workers
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             launches_first: self.launches_first,
             ready_time_ms: self.ready_time_ms,
             is_array: self.is_array,
@@ -140,6 +145,7 @@ macro_rules! asked {
                     time_limit_ms: self.time_limit_ms,
                     has_outputs: self.has_outputs,
                     nodes: self.nodes,
+                    paused_workers: Box::default(),
                     queue: if self.queue.is_empty() { crate::sharing::queue::DEFAULT } else { &self.queue }.into(),
                 }
             }

@@ -91,6 +91,31 @@ impl<'s> Planner<'s> {
         self.hand_out(head, &[allotment], alternative, GrantKind::Now);
     }
 
+    /// Like [`Self::grant_one`], for a later task. The queued tasks before it are left to the next plan.
+    pub(super) fn grant_out_of_order(
+        &mut self,
+        head: &Head<'s>,
+        ordinal: u32,
+        worker: usize,
+        alternative: usize,
+    ) {
+        let job_id = head.job_id();
+        if head.grown.is_none() {
+            self.job_grants.entry(job_id).or_default().next_ordinal = ordinal + 1;
+        }
+
+        let worker = &mut self.workers[worker];
+        worker.lease(&head.requirements().shapes[alternative]);
+        self.grants.push(GrantRun {
+            session: worker.session,
+            job_id,
+            tasks: Some(OrdinalRange::run(ordinal, 1)),
+            ahead: false,
+            alternative: alternative as u32,
+        });
+        self.count_grants(head, 1, alternative, GrantKind::Now);
+    }
+
     /// Proposes grants of a head's next queued tasks for the allotments, and returns their number. The caller has already
     /// taken the workers' capacity.
     pub(super) fn hand_out(

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1::AttemptKey;
 
-use super::retries::has_just_failed_to_stage;
+use super::retries::must_choose_worker;
 use crate::{
     Event, State,
     job::{Job, Lease, TaskPhase},
@@ -183,7 +183,7 @@ impl Hints {
 
         while !shortfalls.is_empty() {
             for shortfall in &mut shortfalls {
-                let Some(ordinal) = next_task_to_hint(job, from) else {
+                let Some(ordinal) = next_task_to_hint(state, job, from) else {
                     return;
                 };
                 self.add(state, job, ordinal, shortfall);
@@ -363,11 +363,11 @@ fn may_have_hints(state: &State, job: &Job) -> bool {
     job.released && job.settings.nodes() == 0 && !is_stopped && !is_paused
 }
 
-/// A job's first queued task at or above `from`. There is none at a task that has failed to stage, since that should go to
+/// A job's first queued task at or above `from`. There is none at a task that has just failed, since that should go to
 /// another worker than before.
-fn next_task_to_hint(job: &Job, from: u32) -> Option<u32> {
+fn next_task_to_hint(state: &State, job: &Job, from: u32) -> Option<u32> {
     let (ordinal, _) = job.tasks.next(from, TaskPhase::Pending)?;
-    (!has_just_failed_to_stage(job, ordinal)).then_some(ordinal)
+    (!must_choose_worker(state, job, ordinal)).then_some(ordinal)
 }
 
 fn hints_per_slot(job: &Job) -> u64 {

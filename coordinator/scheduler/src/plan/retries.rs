@@ -1,5 +1,5 @@
-//! Placement of tasks that failed to stage. On a quiet grid the usual order picks the same worker every time, so one
-//! broken disk would use up a task's attempts, and no success elsewhere would give evidence for a quarantine.
+//! Placement of tasks that have failed. On a quiet grid the usual order picks the same worker every time, so one
+//! broken worker would use up a task's attempts, and no success elsewhere would give evidence for a quarantine.
 
 use super::{
     Planner,
@@ -7,10 +7,13 @@ use super::{
     lanes::Head,
     spread::SpreadKey,
 };
-use crate::job::Job;
+use crate::{
+    Feature, State,
+    job::{EndedAttempt, Job},
+};
 
 impl<'s> Planner<'s> {
-    /// Grants up to `most` of a head's next tasks for as long as they have failed to stage, and returns how many. Each goes
+    /// Grants up to `most` of a head's next tasks for as long as they have just failed, and returns how many. Each goes
     /// to a worker on which it hasn't failed, if one has room now.
     pub(super) fn place_retries(&mut self, head: &Head<'s>, alternative: usize, most: u64) -> u64 {
         // This preference is no reason to start a machine.
@@ -22,9 +25,10 @@ impl<'s> Planner<'s> {
         let mut granted = 0;
         while granted < most
             && let Some(ordinal) = self.queued_from(head, self.next_ordinal(head))
-            && has_just_failed_to_stage(job, ordinal)
+            && has_just_failed(self.state, job, ordinal)
+            && self.hints.holder(head.job_id(), ordinal).is_none()
         {
-            let failed_workers = self.workers_that_failed_to_stage(job, ordinal);
+            let failed_workers = self.failed_workers(job, ordinal);
             let allotments = self.take_avoiding(head, alternative, &failed_workers);
             if self.hand_out(head, &allotments, alternative, GrantKind::Now) == 0 {
                 break;
@@ -34,12 +38,14 @@ impl<'s> Planner<'s> {
         granted
     }
 
-    /// The positions of the workers on which a task has failed to stage, the oldest failure first.
-    fn workers_that_failed_to_stage(&self, job: &Job, ordinal: u32) -> Vec<usize> {
+    /// The positions of the workers on which a task has failed, the oldest failure first.
+    pub(super) fn failed_workers(&self, job: &Job, ordinal: u32) -> Vec<usize> {
+        let sessions = &self.state.sessions;
         job.facts(ordinal)
             .into_iter()
-            .filter(|attempt| attempt.failed_to_stage())
-            .filter_map(|attempt| self.position_of(attempt.session))
+            .filter(|attempt| is_reason_to_move(self.state, job, attempt))
+            .filter_map(|attempt| sessions.id_of(sessions.worker_name(attempt.session)?))
+            .filter_map(|session| self.position_of(session))
             .collect()
     }
 
@@ -66,7 +72,25 @@ impl<'s> Planner<'s> {
     }
 }
 
-pub(super) fn has_just_failed_to_stage(job: &Job, ordinal: u32) -> bool {
+/// Whether a queued task must get no hint, which could lead it back to a worker on which it has failed.
+///
+/// The tasks of a user's retry have no record. They may be a whole array, which would be slow without hints.
+pub(super) fn must_choose_worker(state: &State, job: &Job, ordinal: u32) -> bool {
+    job.newest_fact(ordinal).is_some_and(|attempt| {
+        let is_automatic_retry = job.records.contains_key(&ordinal);
+        attempt.failed_to_stage() || (is_automatic_retry && is_reason_to_move(state, job, &attempt))
+    })
+}
+
+fn has_just_failed(state: &State, job: &Job, ordinal: u32) -> bool {
     job.newest_fact(ordinal)
-        .is_some_and(|attempt| attempt.failed_to_stage())
+        .is_some_and(|attempt| is_reason_to_move(state, job, &attempt))
+}
+
+fn is_reason_to_move(state: &State, job: &Job, attempt: &EndedAttempt) -> bool {
+    if state.has(Feature::FailureStreaks) {
+        job.may_blame_worker(attempt)
+    } else {
+        attempt.failed_to_stage()
+    }
 }

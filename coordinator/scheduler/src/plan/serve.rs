@@ -76,9 +76,13 @@ impl<'s> Planner<'s> {
     /// The head or its successor goes back into the lane, unless their bucket can get nothing more in this plan.
     fn serve_tasks(&mut self, lane: &mut Lane<'s>, head: Head<'s>, max_tasks: u64) -> u64 {
         let wanted = u64::from(self.pending(&head)).min(max_tasks);
-        let granted = self.place(&head, wanted);
+        let mut granted = self.place(&head, wanted);
 
         let fits_nowhere = self.fits_nowhere(&head);
+        if fits_nowhere {
+            granted += self.place_trials(&head, wanted - granted);
+        }
+
         let all_have_claims = fits_nowhere && self.preempt(&head);
         let is_at_limit = self.is_at_limit(&head);
 

@@ -1,6 +1,6 @@
 //! The requirements of a job's tasks, which decide where and when a task can start.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use proto::{
     constraint::WORKER_LABEL,
@@ -25,6 +25,8 @@ pub(crate) struct Requirements {
     pub nodes: u32,
     /// The job's queue, which matters because some workers serve only one queue.
     pub queue: Box<str>,
+    /// The sorted names of the workers that are paused for the job. Only `apply/streaks.rs` changes them.
+    pub paused_workers: Box<[Arc<str>]>,
 }
 
 /// The reason why a worker is not eligible for a task.
@@ -34,6 +36,8 @@ pub(crate) enum UnmetRequirement<'a> {
     Constraint(&'a Constraint),
     /// The worker serves only another queue.
     Queue,
+    /// The job keeps failing on the worker, which meets all other requirements. Only the planner obeys this.
+    Paused,
     /// The worker's release lacks a feature of the job. Only the planner obeys this, since older members don't know it.
     OldWorker,
     /// The job asks for a GPU, in any of its alternatives, and the worker's have a fault.
@@ -100,6 +104,23 @@ impl Requirements {
             .or(of_another.then_some(UnmetRequirement::Queue))
             .or(needs_faulty_gpu.then_some(UnmetRequirement::GpuFault))
             .or(is_too_old.then_some(UnmetRequirement::OldWorker))
+            .or(self
+                .is_paused_on(&descriptor.worker)
+                .then_some(UnmetRequirement::Paused))
+    }
+
+    pub fn is_paused_on(&self, worker: &str) -> bool {
+        self.paused_workers
+            .binary_search_by(|paused| (**paused).cmp(worker))
+            .is_ok()
+    }
+
+    /// These requirements as they will be when all pauses are over.
+    pub fn without_pauses(&self) -> Self {
+        Self {
+            paused_workers: Box::default(),
+            ..self.clone()
+        }
     }
 
     /// The resources that a task takes on this worker when it is empty; `None` if it can't run there.

@@ -13,7 +13,7 @@ use proto::internal::{
 use super::{PIECE_BYTES, fact_bytes};
 use crate::{
     Feature, GangReservation, State,
-    job::{Chunk, Gang, Job, JobSettings, Phase, Published, RareFields, Record},
+    job::{Chunk, Gang, Job, JobSettings, Phase, Published, RareFields, Record, Streaks},
     resources::{licenses::License, pools, session::Row},
     submission::{
         requests::{CompactOutcome, Key},
@@ -390,6 +390,7 @@ fn extra_of(extra: &RareFields) -> state_jobs::Extra {
                 detail: group.detail.to_string(),
             })
             .collect(),
+        streaks: extra.streaks.as_deref().map(Streaks::encode),
         details_bytes: extra.details_bytes,
         stopped_ms: extra.stopped_ms,
         stopped_cause: extra.stopped_cause as i32,

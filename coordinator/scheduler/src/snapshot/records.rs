@@ -18,7 +18,7 @@ use crate::{
     job::{
         Array, AttemptRecords, Chunk, Counts, Edge, Failures, Gang, Group, HasJobTerms, Indexed,
         Job, JobSettings, Kill, Lease, NodeEnd, Phase, Publication, Published, RareFields, Record,
-        Runs, TaskPhase, Tasks, Text,
+        Runs, Streaks, TaskPhase, Tasks, Text,
     },
     resources::shape::Shape,
     sharing::preemption::Losses,
@@ -30,10 +30,15 @@ pub(crate) fn read_settings(terms: &JobTerms) -> Result<JobSettings, SnapshotErr
     if terms.resources.is_none() {
         return Err(SnapshotError("a job without resources"));
     }
+
+    let mut requirements = terms.requirements();
+    let paused_workers = terms.paused_workers.iter();
+    requirements.paused_workers = paused_workers.map(|name| name.as_str().into()).collect();
+
     Ok(terms.settings(
         terms.owner.as_str().into(),
         terms.queue.as_str().into(),
-        Arc::new(terms.requirements()),
+        Arc::new(requirements),
     ))
 }
 
@@ -127,6 +132,7 @@ fn read_extra(extra: state_jobs::Extra) -> Result<RareFields, SnapshotError> {
             .collect::<Result<_, SnapshotError>>()?,
         reason: extra.reason.map(Into::into),
         failures: Failures { groups },
+        streaks: extra.streaks.map(Streaks::decode).map(Arc::new),
         outputs: Default::default(),
         details_bytes: extra.details_bytes,
         stopped_ms: extra.stopped_ms,

@@ -18,7 +18,7 @@ use crate::{
     resources::{session::SessionHoldings, shape::Shape},
     retention::{memory::footprint, owners::Holdings},
     sharing::queue::Load,
-    state::indexes::{Bucket, QueuePosition},
+    state::indexes::{Bucket, PauseIndex, QueuePosition},
 };
 
 /// An invariant that doesn't hold: a bug.
@@ -68,6 +68,7 @@ struct RecomputedTotals {
     /// The loads, by queue and owner.
     loads: BTreeMap<(Arc<str>, Arc<str>), Load>,
     timers: BTreeSet<(u64, u64, u32)>,
+    pauses: PauseIndex,
     deadlines: BTreeSet<(u64, u64, u8)>,
     grown: BTreeMap<Bucket, BTreeSet<(QueuePosition, u32)>>,
     twins: BTreeSet<(u64, u64)>,
@@ -200,6 +201,7 @@ impl State {
             &indexes.deadlines.iter().copied().collect(),
             &census.deadlines,
         )?;
+        equal("pauses agree with streaks", &indexes.pauses, &census.pauses)?;
         let grown: BTreeMap<_, BTreeSet<_>> = indexes
             .grown
             .iter()

@@ -1,12 +1,13 @@
 //! Indexes derived from the state. They are not in snapshots, and are rebuilt when a snapshot is read.
 
+mod pauses;
 mod ready_queue;
 
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-pub(crate) use self::ready_queue::ReadyQueue;
+pub(crate) use self::{pauses::PauseIndex, ready_queue::ReadyQueue};
 use crate::{
     job::{Job, JobSettings, Jobs, Phase, Readiness},
     resources::requirements::Requirements,
@@ -28,6 +29,7 @@ pub(crate) struct Indexes {
     pub timers: OrdSet<(u64, u64, u32)>,
     /// Log time at which a time limit is over: time, job, which of its deadlines.
     pub deadlines: OrdSet<(u64, u64, u8)>,
+    pub pauses: PauseIndex,
     /// Job, and a job that waits for it.
     pub dependents: OrdSet<(u64, u64)>,
     /// The pairs of `dependents` whose second job has not ended.
@@ -299,7 +301,9 @@ impl Indexes {
         let owner = &job.settings.owner;
         if open {
             self.open.entry(owner.clone()).or_default().insert((0, id));
+            self.pauses.insert(id, job);
         } else {
+            self.pauses.remove(id, job);
             let jobs = self
                 .open
                 .get_mut(owner)

@@ -177,14 +177,14 @@ impl State {
     /// One worker.
     pub fn worker(&self, name: &str) -> Option<v1::Worker> {
         let (id, session) = self.sessions.of_worker(name)?;
-        Some(worker_view(id, session))
+        Some(self.with_pauses(worker_view(id, session)))
     }
 
     /// At most `most` workers whose names sort after `behind`, by name.
     pub fn workers(&self, behind: &str, most: usize) -> Vec<v1::Worker> {
         let sessions = self.sessions.named_after(behind).take(most);
         sessions
-            .map(|(id, session)| worker_view(id, session))
+            .map(|(id, session)| self.with_pauses(worker_view(id, session)))
             .collect()
     }
 
@@ -472,6 +472,7 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         join_time: Some(timestamp(descriptor.opened_ms)),
         reason: reasons.join("; "),
         session: id,
+        paused_jobs: 0,
         // The certificate belongs to the worker's connection, which isn't in the state.
         certificate_expire_time: None,
         certificate_is_renewed: false,

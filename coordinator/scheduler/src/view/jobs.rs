@@ -315,6 +315,7 @@ fn view_of(id: u64, job: &Job, currency: &str) -> v1::Job {
             .unwrap_or_default()
             .to_owned(),
         failures: Vec::new(),
+        worker_failures: None,
         grid_failures: job.failures().map_or(0, Failures::by_the_grid),
         duplicate: false,
         skipped_dependents: Vec::new(),

@@ -604,8 +604,12 @@ impl Pair {
                     job.tasks[ordinal].at == TaskStage::Pending
                         && self.grid.fits(session, job, ordinal)
                 };
-                let waits =
-                    capacity && (0..job.tasks.len()).any(fits) && !kept.contains(&(session as u64));
+                let worker = self.state.session(session as u64).unwrap().worker;
+                let is_paused = self.state.is_paused_for(&worker, id as u64 + 1);
+                let waits = capacity
+                    && !is_paused
+                    && (0..job.tasks.len()).any(fits)
+                    && !kept.contains(&(session as u64));
                 assert!(
                     !waits,
                     "session {session} idles while a task waits: {job:?}"

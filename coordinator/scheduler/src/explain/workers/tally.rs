@@ -19,6 +19,7 @@ pub(super) struct Tally {
     /// By the text of the unmet constraint.
     constraints: BTreeMap<String, u32>,
     of_other_queues: u32,
+    paused: Sampled<String>,
     too_old: u32,
     upgrading: u32,
     /// One for each reserved worker.
@@ -67,6 +68,7 @@ impl Tally {
             Obstacle::Silent => self.silent += 1,
             Obstacle::Constraint(text) => *self.constraints.entry(text).or_default() += 1,
             Obstacle::OtherQueue => self.of_other_queues += 1,
+            Obstacle::Paused => self.paused.add(session.descriptor.worker.to_string()),
             Obstacle::OldWorker => self.too_old += 1,
             Obstacle::Upgrading => self.upgrading += 1,
             Obstacle::Kept(barrier) => self.barriers.push(barrier),
@@ -170,6 +172,11 @@ impl Tally {
     /// Workers that are out of service or have a problem.
     pub fn reasons_of_unavailability(&self) -> Vec<Reason> {
         let mut reasons = Vec::new();
+
+        let Sampled { workers, example } = &self.paused;
+        let what = format!("paused for this job after its tasks failed there, e.g. `{example}`");
+        let advice = "check that machine; `millgrid worker uncordon NAME` ends its pause at once";
+        reasons.extend(self.report(WaitReason::WorkerDraining, *workers, &what, advice));
 
         let what = "drained, they get no further tasks";
         let advice = "restart a drained worker, or add one";

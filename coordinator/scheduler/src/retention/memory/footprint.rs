@@ -6,7 +6,7 @@
 use proto::internal::JobSubmission;
 
 use crate::{
-    job::{Job, JobSettings, RareFields},
+    job::{Job, JobSettings, RareFields, Streaks},
     retention::owners::bytes_asked,
 };
 
@@ -24,6 +24,9 @@ const PUBLICATION_BYTES: u64 = 4 << 10;
 const REVISION_BYTES: u64 = 192;
 /// The lists of a job's dependents in the history, when they are full.
 const ARCHIVED_DEPENDENTS_BYTES: u64 = 176;
+/// A job's table of streaks with its recent successes and its review, and one streak in a list that is half full.
+const STREAKS_BYTES: u64 = 400;
+const STREAK_BYTES: u64 = 112;
 /// The first node of a `BTreeMap`.
 const MAP_BYTES: u64 = 640;
 /// Settings, their requirements and their entries in the indexes. Requirements count as if they were never shared.
@@ -82,8 +85,17 @@ fn of_extra(extra: &RareFields) -> u64 {
         + revisions
         + edges
         + failures
+        + extra.streaks.as_deref().map_or(0, of_streaks)
         + extra.outputs.footprint()
         + extra.keys.footprint()
+}
+
+fn of_streaks(streaks: &Streaks) -> u64 {
+    let names = streaks.open.iter().map(|streak| streak.worker.len() as u64);
+    STREAKS_BYTES
+        + names
+            .map(|bytes| STREAK_BYTES + allocated(bytes))
+            .sum::<u64>()
 }
 
 pub(crate) fn of_settings(settings: &JobSettings) -> u64 {
@@ -108,6 +120,7 @@ pub(crate) fn of_settings(settings: &JobSettings) -> u64 {
     SETTINGS_BYTES
         + maps * MAP_BYTES
         + 48 * items
+        + INDEX_BYTES * requirements.paused_workers.len() as u64
         + texts.map(|bytes| 32 + allocated(bytes as u64)).sum::<u64>()
 }
 

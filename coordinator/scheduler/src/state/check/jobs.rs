@@ -271,6 +271,7 @@ impl RecomputedTotals {
         let owner = &job.settings.owner;
         if !job.ended() {
             self.open_by_owner.insert((owner.clone(), id));
+            self.pauses.insert(id, job);
         }
         let newest = self.newest.entry(owner.clone()).or_default();
         *newest = id.max(*newest);

@@ -1,0 +1,302 @@
+//! Pauses a worker for a job that keeps failing there, from [`Feature::FailureStreaks`] on.
+//!
+//! The end of an attempt extends or ends its worker's streak. A *review* then decides which workers are paused, and writes
+//! them into the job's requirements, where every part of the planner sees them. Reviews also run on a timer while a streak is
+//! suspect, since attempts outlast streaks and workers come and go without any end of an attempt.
+
+mod blame;
+
+use std::sync::Arc;
+
+use proto::v1::{AttemptKey, Cause};
+
+use super::{Transition, ends::is_success};
+use crate::{
+    Feature, State,
+    job::{EndedAttempt, Job, JobSettings, Lease, Runs, Streak, Streaks},
+    limits,
+    resources::requirements::Requirements,
+};
+
+/// The interval of reviews just after a failure. All reviews fall on its multiples, so that one tick serves many jobs.
+const MIN_REVIEW_INTERVAL_MS: u64 = 1_000;
+const MAX_REVIEW_INTERVAL_MS: u64 = 10_000;
+
+/// The meaning of an attempt's end for its worker's streak.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum StreakEvent {
+    Success,
+    Failure { run_ms: u64 },
+}
+
+impl State {
+    /// `None` if a reported end changes no streak, as with every success of a job that has never failed.
+    pub(super) fn streak_event(
+        &self,
+        job_id: u64,
+        lease: &Lease,
+        fact: &EndedAttempt,
+    ) -> Option<StreakEvent> {
+        let job = self.jobs.get(job_id)?;
+        if is_success(fact) {
+            return job.streaks().map(|_| StreakEvent::Success);
+        }
+
+        // A live worker reports an attempt as lost when its own machine has failed it.
+        let is_failure = job.may_blame_worker(fact) || fact.cause == Cause::WorkerLost;
+        if !is_failure || !self.has(Feature::FailureStreaks) {
+            return None;
+        }
+
+        // Running attempts are measured in log time, which includes the upload and the report's delay.
+        let run_ms = fact.run_ms.max(running_ms(lease, self.time_ms));
+        Some(StreakEvent::Failure { run_ms })
+    }
+
+    /// A job's streaks without those that have ended or expired, with the verdict on the rest.
+    fn reviewed_streaks(&self, id: u64, job: &Job, mut streaks: Streaks) -> Streaks {
+        for streak in streaks.open.clone() {
+            if self.is_outlasted(id, job, &streak) {
+                streaks.end(&streak.worker);
+            } else if self.has_streak_expired(id, job, &streak) {
+                streaks.forget(&streak.worker);
+            }
+        }
+
+        let last_failure_ms = streaks.suspects().map(|streak| streak.failed_ms).max();
+        streaks.review_ms =
+            last_failure_ms.map(|failed_ms| next_review_ms(failed_ms, self.time_ms));
+        streaks.is_job_at_fault =
+            last_failure_ms.is_some() && self.is_job_at_fault(id, job, &streaks);
+        streaks
+    }
+
+    /// Whether an attempt on a streak's worker has run well past the point at which the others failed.
+    fn is_outlasted(&self, id: u64, job: &Job, streak: &Streak) -> bool {
+        let Some((_, session)) = self.sessions.of_worker(&streak.worker) else {
+            return false;
+        };
+        if session.silent_since_ms.is_some() {
+            return false;
+        }
+
+        let needed_ms = streak
+            .longest_run_ms
+            .saturating_mul(2)
+            .max(limits::STREAK_MIN_RUN_MS);
+        let mut attempts = streak.open_attempts(id, job, session);
+        attempts.any(|lease| running_ms(lease, self.time_ms) >= needed_ms)
+    }
+
+    fn has_streak_expired(&self, id: u64, job: &Job, streak: &Streak) -> bool {
+        let is_old = self.time_ms >= streak.failed_ms + limits::STREAK_MS;
+        is_old && !self.awaits_attempt(id, job, streak)
+    }
+
+    /// Whether a streak's worker holds an attempt that will extend or end the streak.
+    pub(crate) fn awaits_attempt(&self, id: u64, job: &Job, streak: &Streak) -> bool {
+        let session = self.sessions.of_worker(&streak.worker);
+        session.is_some_and(|(_, session)| streak.open_attempts(id, job, session).next().is_some())
+    }
+}
+
+impl Transition<'_> {
+    /// Updates a worker's streak, after the attempt's end was recorded.
+    pub(super) fn note_streak_event(
+        &mut self,
+        key: &AttemptKey,
+        lease: &Lease,
+        event: StreakEvent,
+    ) {
+        let now_ms = self.state.time_ms;
+        let worker = self.state.sessions[&lease.session]
+            .descriptor
+            .worker
+            .clone();
+        let job = self.state.attempt_job_mut(key);
+        if job.ended() && job.streaks().is_none() {
+            return;
+        }
+
+        let needs_review = match event {
+            StreakEvent::Success => note_success(job.streaks_mut(), &worker, lease, now_ms),
+            StreakEvent::Failure { run_ms } => {
+                let failure = Failure {
+                    run_ms,
+                    time_ms: now_ms,
+                    is_on_paused_worker: job.settings.requirements.is_paused_on(&worker),
+                    drains_retries: has_drained_retries(job, key.ordinal, lease.session),
+                };
+                note_failure(job.streaks_mut(), &worker, lease, &failure)
+            }
+        };
+        if needs_review {
+            self.review_streaks(key.job_id, |_| {});
+        }
+    }
+
+    /// Runs at most `most` reviews that are due, and returns their number.
+    pub(super) fn review_due_streaks(&mut self, most: u32) -> u32 {
+        let mut count = 0;
+
+        while count < most
+            && let Some((due_ms, id)) = self.state.indexes.pauses.next_review()
+            && due_ms <= self.state.time_ms
+        {
+            self.review_streaks(id, |_| {});
+            count += 1;
+        }
+
+        count
+    }
+
+    /// Ends a worker's pauses for all unfinished jobs, because an operator has returned it to service.
+    pub(super) fn lift_pauses(&mut self, worker: &str) {
+        let reviewed = self.state.indexes.pauses.reviewed_jobs();
+        let paused: Vec<u64> = reviewed
+            .filter(|id| self.state.is_paused_for(worker, *id))
+            .collect();
+
+        for id in paused {
+            self.review_streaks(id, |streaks| _ = streaks.forget(worker));
+        }
+    }
+
+    /// Forgets a job's streaks, which say nothing about its new code or resources.
+    pub(super) fn reset_streaks(&mut self, id: u64) {
+        self.review_streaks(id, |streaks| *streaks = Streaks::default());
+    }
+
+    /// Makes a change to a job's streaks, if it has any, and decides again which workers are paused for it.
+    fn review_streaks(&mut self, id: u64, change: impl FnOnce(&mut Streaks)) {
+        let job = self.state.jobs.get(id).expect("streaks are of a job");
+        let Some(mut streaks) = job.streaks().filter(|_| job.indexed.open).cloned() else {
+            return;
+        };
+        change(&mut streaks);
+        let streaks = self.state.reviewed_streaks(id, job, streaks);
+        let settings = settings_with_pauses(&job.settings, &streaks);
+
+        let State { jobs, indexes, .. } = &mut *self.state;
+        let job = jobs.get_mut(id).expect("it was found");
+        indexes.pauses.remove(id, job);
+
+        let is_cleared = job.fails_on_most_workers() && !streaks.is_job_at_fault;
+        if is_cleared && job.counts.succeeded == 0 {
+            // The mean consists of failures, which would make long tasks pass for tiny ones.
+            job.runs = Runs::default();
+        }
+        *job.streaks_mut() = streaks;
+        if let Some(settings) = settings {
+            self.replace_settings(id, settings);
+        }
+
+        let job = self.state.jobs.get(id).expect("it was found");
+        self.state.indexes.pauses.insert(id, job);
+    }
+}
+
+/// A failed attempt, as far as it matters to a streak.
+struct Failure {
+    run_ms: u64,
+    time_ms: u64,
+    is_on_paused_worker: bool,
+    drains_retries: bool,
+}
+
+/// Extends a worker's streak, and returns whether that calls for a review.
+fn note_failure(
+    streaks: &mut Streaks,
+    worker: &Arc<str>,
+    lease: &Lease,
+    failure: &Failure,
+) -> bool {
+    let is_suspect = |streaks: &Streaks| {
+        streaks
+            .on(worker)
+            .is_some_and(|streak| streaks.is_suspect(streak))
+    };
+    let was_suspect = is_suspect(streaks);
+    let pause = streaks.on(worker).filter(|_| failure.is_on_paused_worker);
+    let was_trial = pause.is_some_and(|streak| lease.granted_ms >= streaks.trial_ms(streak));
+
+    let Some(streak) = streaks.begin(worker, lease.granted_index) else {
+        return false;
+    };
+
+    streak.failed_trials = streak.failed_trials.saturating_add(was_trial.into());
+    streak.failures = streak.failures.saturating_add(1);
+    streak.failed_ms = failure.time_ms;
+    streak.longest_run_ms = streak.longest_run_ms.max(failure.run_ms);
+    streak.has_drained_retries |= failure.drains_retries;
+
+    // Operators are told of a pause once its streak is long.
+    let is_news = failure.is_on_paused_worker && streak.failures == limits::STREAK_FAILURES;
+    is_news || (!was_suspect && is_suspect(streaks))
+}
+
+/// Ends a worker's streak unless the attempt is older, and returns whether that calls for a review.
+fn note_success(streaks: &mut Streaks, worker: &str, lease: &Lease, now_ms: u64) -> bool {
+    streaks.note_success(lease.session, now_ms);
+
+    let Some(streak) = streaks.on(worker) else {
+        return false;
+    };
+    if lease.granted_index < streak.first_granted_index {
+        return false;
+    }
+
+    let changes_suspects = streaks.is_suspect(streak) || streak.failures > streaks.longest_ended;
+    streaks.end(worker);
+    changes_suspects && streaks.review_ms.is_some()
+}
+
+/// Whether a task waits for its last retry, and has failed only on this session.
+fn has_drained_retries(job: &Job, ordinal: u32, session: u64) -> bool {
+    let retries = job.settings.retries;
+    let record = job.records.get(&ordinal);
+    if retries == 0 || record.is_none_or(|record| u32::from(record.failures) < retries) {
+        return false;
+    }
+
+    let attempts = job.facts(ordinal);
+    let mut failures = attempts
+        .iter()
+        .filter(|attempt| job.may_blame_worker(attempt));
+    failures.all(|attempt| attempt.session == session)
+}
+
+/// A job's settings with the pauses that its streaks call for; `None` if it has them already.
+fn settings_with_pauses(settings: &JobSettings, streaks: &Streaks) -> Option<JobSettings> {
+    let paused = streaks.suspects().filter(|_| !streaks.is_job_at_fault);
+    let paused_workers: Box<[Arc<str>]> = paused.map(|streak| streak.worker.clone()).collect();
+    if paused_workers == settings.requirements.paused_workers {
+        return None;
+    }
+
+    let requirements = Requirements {
+        paused_workers,
+        ..Requirements::clone(&settings.requirements)
+    };
+    Some(JobSettings {
+        requirements: Arc::new(requirements),
+        ..settings.clone()
+    })
+}
+
+/// The log time since an attempt's start was reported; 0 before that.
+fn running_ms(lease: &Lease, now_ms: u64) -> u64 {
+    match lease.start_ms {
+        Some(_) => now_ms.saturating_sub(lease.granted_ms + u64::from(lease.start_delay_ms)),
+        None => 0,
+    }
+}
+
+/// Reviews become rarer as the last failure recedes.
+fn next_review_ms(failed_ms: u64, now_ms: u64) -> u64 {
+    let quiet_ms = now_ms.saturating_sub(failed_ms);
+    let interval_ms = (quiet_ms / 4).clamp(MIN_REVIEW_INTERVAL_MS, MAX_REVIEW_INTERVAL_MS);
+
+    let due_ms = now_ms + interval_ms;
+    due_ms - due_ms % MIN_REVIEW_INTERVAL_MS
+}
