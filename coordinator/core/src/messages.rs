@@ -221,6 +221,8 @@ pub struct Metrics {
     pub oldest_wait_ms: u64,
     /// The budgets that are spent, and the highest spending in percent of its limit. Both are measured once a second.
     pub spent_budgets: u64,
+    /// Workers that are paused for a job.
+    pub paused_workers: u64,
     pub highest_budget_percent: u64,
     pub schedules: ScheduleMetrics,
 }

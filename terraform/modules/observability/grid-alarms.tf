@@ -31,6 +31,10 @@ locals {
       metric = "BackupFailures", statistic = "Sum", comparison = "GreaterThanThreshold", threshold = 0, minutes = 5
       advice = "Backups have failed in each of the last 5 minutes. `millgrid cluster backup now` shows the error."
     }
+    workers-paused = {
+      metric = "WorkersPaused", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = 0, minutes = 15
+      advice = "For 15 minutes, a worker has been paused for a job whose tasks keep failing there. `millgrid worker ls` names both; see docs/operate/troubleshooting.md."
+    }
     pool-stuck = {
       metric = "PoolStuck", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.pool_stuck_minutes * 60, minutes = 1
       advice = "For ${var.alarms.pool_stuck_minutes} minutes a pool has got none of the machines that it wants, or can't stop one. `millgrid pool show POOL` says why."

@@ -33,6 +33,7 @@ With `cloudwatch_grid` set, coordinators publish these to the namespace `Millgri
 | `BackupFailures` | all | Backups that failed since the previous report. |
 | `OldestWaitingTask` | the leader | Seconds since the oldest waiting task was submitted. |
 | `StateMemory` | the leader | Percent of the state's memory limit that is used or reserved. |
+| `WorkersPaused` | the leader | Workers that are paused for a job whose tasks keep failing there. |
 | `PoolStuck` | the leader | Seconds for which a pool has been unable to grow or shrink. |
 | `TasksQueued` | the leader | Tasks that are waiting or queued. |
 | `TasksRunning` | the leader | Tasks that are leased or running. |

@@ -331,6 +331,7 @@ impl Context {
         if self.now_ms - self.wait_measured_ms >= MEASURE_INTERVAL_MS {
             self.wait_measured_ms = self.now_ms;
             self.measure_oldest_wait();
+            self.figures.paused_workers = self.state.paused_worker_count();
             self.measure_budgets();
         }
     }

@@ -175,6 +175,7 @@ pub(crate) fn job_with_spec(
     if let Some(obstacle) = current.retry_obstacle(id) {
         job.retry_obstacle = obstacle.message;
     }
+    job.worker_failures = state.worker_failures(id).map(Box::new);
     job.revisions = revisions::list(state, id, may_read);
     job.webhook_status = current.webhook_status(id).filter(|_| may_read);
 

@@ -111,6 +111,7 @@ async fn measure(member: &Member, running: &Running, leading: bool) -> Vec<Datum
                 StandardUnit::Seconds,
                 oldest_ms.map_or(0, |at_ms| (now_s - at_ms / 1_000).max(0) as u64),
             ),
+            ("WorkersPaused", StandardUnit::Count, figures.paused_workers),
             (
                 "PoolStuck",
                 StandardUnit::Seconds,

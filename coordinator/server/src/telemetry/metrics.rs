@@ -209,6 +209,11 @@ const GAUGES: &[(&str, &str, Value)] = &[
         |member| member.figures().pool_stuck_ms / 1_000,
     ),
     (
+        "workers_paused",
+        "Workers that are paused for a job whose tasks keep failing there",
+        |member| member.figures().paused_workers,
+    ),
+    (
         "budgets_spent",
         "Budgets that have reached their limit",
         |member| member.figures().spent_budgets,
