@@ -3,6 +3,7 @@
 mod aws;
 mod backups;
 mod disks;
+mod pauses;
 mod route;
 mod store;
 
@@ -356,6 +357,7 @@ async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
 
     if let Ok(workers) = grid.workers().all().await {
         findings.push(self::workers(&workers));
+        findings.extend(pauses::finding(&workers));
     }
     findings.extend(backups::finding(&grid, &status.unwrap_or_default()).await);
     Ok(findings)

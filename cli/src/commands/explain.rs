@@ -115,6 +115,7 @@ async fn give_hints(
         && let Some(last) = answer.attempts.last()
     {
         job.failures.clear();
+        job.worker_failures = answer.worker_failures.clone().map(Box::new);
         if answer.state() == v1::TaskState::Failed {
             job.failures.push(v1::FailureGroup {
                 cause: last.cause,

@@ -36,7 +36,7 @@ pub enum Verb {
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
-    /// End a cordon or a quarantine
+    /// End a cordon, a quarantine, and pauses for jobs
     Uncordon(Names),
 }
 

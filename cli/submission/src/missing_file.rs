@@ -62,6 +62,20 @@ pub async fn hint(job: &Job, grid: &client::Grid, context: &Context) {
     else {
         return;
     };
+
+    // Other workers have the file, so sending it is not the remedy.
+    let on_broken_workers = job
+        .worker_failures
+        .as_ref()
+        .map_or(&[][..], |failures| &failures.indexes);
+    if failure
+        .indexes
+        .first()
+        .is_some_and(|index| on_broken_workers.contains(index))
+    {
+        return;
+    }
+
     let errors = match failure.cause() {
         Cause::CommandNotFound => format!(
             "{} not found",

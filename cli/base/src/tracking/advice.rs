@@ -26,7 +26,7 @@ pub async fn tell(job: &Job, grid: &client::Grid, context: &Context) {
 
 /// The advice for each cause that has one, as far as the caller may know it.
 pub async fn gather(job: &Job, grid: &client::Grid) -> Vec<Advice> {
-    let mut all = Vec::new();
+    let mut all = Vec::from_iter(Advice::other_workers(job));
     for group in &job.failures {
         if let Ok(Some(advice)) = timeout(TIMEOUT, of_group(job, group, grid)).await {
             all.push(advice);

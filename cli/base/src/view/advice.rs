@@ -91,6 +91,33 @@ impl Advice {
         ))
     }
 
+    /// The retry of the tasks whose likely cause of failure is their worker.
+    pub fn other_workers(job: &Job) -> Option<Self> {
+        let failures = job.worker_failures.as_deref()?;
+        let failed = job.tasks.unwrap_or_default().failed;
+        let finding = failures.describe(failed);
+
+        let Some(mut command) = retry_command(job) else {
+            return Some(Self {
+                finding: format!(
+                    "{finding}; the job can't be retried, so check the workers before you submit it again:"
+                ),
+                command: "millgrid worker ls".to_owned(),
+            });
+        };
+
+        let names_all_tasks = failures.indexes.len() as u64 == failures.count;
+        if failures.count < failed && names_all_tasks && !was_stopped_by_max_failures(job) {
+            let indexes = Vec::from_iter(failures.indexes.iter().map(u64::to_string));
+            command = format!("millgrid retry {}.{} --failed", job.id, indexes.join(","));
+        }
+
+        Some(Self {
+            finding: format!("{finding}; to run them elsewhere:"),
+            command,
+        })
+    }
+
     /// The files that a task left when its outputs could not be published.
     pub fn left_files(task: &Task, paths: &[String]) -> Option<Self> {
         let names = named_files(paths);
@@ -178,6 +205,25 @@ fn is_final(job: &Job) -> bool {
 mod tests {
     use super::*;
     use crate::view::examples;
+
+    #[test]
+    fn only_the_tasks_of_a_broken_worker_are_run_elsewhere() {
+        let mut job = examples::failed_array();
+        assert!(Advice::other_workers(&job).is_none());
+
+        job.worker_failures = Some(Box::new(proto::v1::WorkerFailures {
+            workers: vec!["w1".to_owned()],
+            count: 2,
+            indexes: vec![4, 7],
+        }));
+        for (failed, command) in [
+            (2, "millgrid retry 42 --failed"),
+            (3, "millgrid retry 42.4,7 --failed"),
+        ] {
+            job.tasks.get_or_insert_default().failed = failed;
+            assert_eq!(Advice::other_workers(&job).unwrap().command, command);
+        }
+    }
 
     #[test]
     fn a_retry_is_advised_only_where_it_works_and_leaves_no_task_behind() {

@@ -60,6 +60,7 @@ mod outages;
 #[cfg(debug_assertions)]
 mod panics;
 mod partitions;
+mod pauses;
 mod pools;
 mod preemption;
 mod prefetch;
