@@ -74,6 +74,7 @@ from ._views import (
     Tasks,
     Worker,
 )
+from ._worker_failures import WorkerFailures
 
 __version__ = "0.5.0"
 
@@ -150,6 +151,7 @@ __all__ = [
     "Unreachable",
     "WaitTimeout",
     "Worker",
+    "WorkerFailures",
     "configure",
     "dev",
     "notify",

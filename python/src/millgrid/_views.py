@@ -14,6 +14,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from . import _shared_values
 from ._text import counted, named_jobs, one_line
 from ._wire import Message, destinations, jobs, queues, results, workers
+from ._worker_failures import WorkerFailures
 
 if TYPE_CHECKING:
     import pandas
@@ -196,6 +197,8 @@ class JobInfo(_Html):
     #: The git commit of the directory last shipped, and whether it had a changed or untracked file; not in lists.
     git_commit: str | None = None
     git_dirty: bool | None = None
+    #: The failed tasks whose likely cause is a broken worker; not in lists.
+    worker_failures: WorkerFailures | None = None
 
     @property
     def ended(self) -> bool:
@@ -220,7 +223,7 @@ class JobInfo(_Html):
             moment(job, "not_before"), job.evictions, job.lost_cpu_seconds, tuple(map(Revision.of, job.revisions)),
             job.currency or None, word(destinations.WebhookState, job.webhook_status.state),
             job.webhook_status.detail or None, project.git_commit if project else None,
-            project.git_dirty if project else None,
+            project.git_dirty if project else None, WorkerFailures.of(job),
         )  # fmt: skip
 
 
@@ -456,6 +459,8 @@ class Explanation(_Html):
     evicted_for: int | None = None
     #: None if the results are up to date.
     out_of_date: OutOfDate | None = None
+    #: The failed tasks whose likely cause is a broken worker.
+    worker_failures: WorkerFailures | None = None
 
     def __str__(self) -> str:
         lines = [self.summary]
@@ -463,6 +468,8 @@ class Explanation(_Html):
                   for one in self.reasons]
         if self.out_of_date is not None:
             lines.append(str(self.out_of_date))
+        if self.worker_failures is not None:
+            lines.append(f"to run the failed tasks elsewhere: grid.job({self.job_id}).retry(failed=True)")
         return "\n".join(map(one_line, lines))
 
     @classmethod
@@ -475,6 +482,7 @@ class Explanation(_Html):
             one.job_id, optional["index"], state, one.summary, reasons, optional["position"], optional["ahead"],
             moment(one, "estimated_start_time"), tuple(Attempt.of(attempt) for attempt in one.attempts),
             one.evicted_for or None, OutOfDate.of(one.out_of_date) if one.HasField("out_of_date") else None,
+            WorkerFailures.of(one),
         )  # fmt: skip
 
 
