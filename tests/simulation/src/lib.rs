@@ -42,13 +42,16 @@ pub use world::{Run, World};
 
 /// Runs one seed: a time with faults, then healing, then the wait for every job's end.
 pub fn run(seed: u64, plant: Option<Plant>) -> Run {
+    if plant == Some(Plant::StreaksIgnored) {
+        return play(Scenario::BrokenWorkers, seed, 60, plant);
+    }
     if plant.is_some_and(Plant::needs_shared_grid) {
         return play(Scenario::SharedGrid, seed, 0, plant);
     }
     World::new(seed, plant).run()
 }
 
-/// Plays a scenario with one seed. `slots` is the length of [`Scenario::Slots`].
+/// Plays a scenario with one seed. `slots` is the length of [`Scenario::Slots`], and of [`Scenario::BrokenWorkers`] in seconds.
 pub fn play(scenario: Scenario, seed: u64, slots: u64, plant: Option<Plant>) -> Run {
-    World::scripted(seed, plant).play(scenario, slots)
+    World::scripted(seed, scenario.workers(), plant).play(scenario, slots)
 }

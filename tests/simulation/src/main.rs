@@ -35,8 +35,13 @@ struct Arguments {
     /// Play this scenario in place of random work and faults; with one seed, unless more are asked for.
     #[arg(long)]
     scenario: Option<Scenario>,
-    /// The number of slots in the scenario `slots`.
-    #[arg(long, default_value_t = 1_000, requires = "scenario")]
+    /// The number of slots in the scenario `slots`, or the seconds for which workers are broken in `broken-workers`.
+    #[arg(
+        long,
+        visible_alias = "seconds",
+        default_value_t = 1_000,
+        requires = "scenario"
+    )]
     slots: u64,
     /// Run each seed twice and compare the histories.
     #[arg(long)]

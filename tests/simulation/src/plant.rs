@@ -38,6 +38,8 @@ pub enum Plant {
     CapacityFreedAtCancel,
     /// Nobody notes on which machine a session is, so that a second one under the same name takes it over.
     MachinesIgnored,
+    /// As under rules 11, no worker is paused for a job that keeps failing there.
+    StreaksIgnored,
     /// A job's number of nodes gets lost on the way into the log, so that its nodes are granted one by one.
     PartialGrant,
     /// A queue's guarantee gets lost on the way into the log, so that evictions take the queue below it.

@@ -1,5 +1,6 @@
 //! Scripted runs, each of which shows one promise. The invariants of the random runs hold in them too.
 
+mod broken_workers;
 mod shared_grid;
 mod staged;
 
@@ -30,6 +31,8 @@ pub enum Scenario {
     Evictions,
     /// Queues with random tiers and guarantees have tasks that never end, and evictions stop.
     FixedDemand,
+    /// Two of 200 workers fail every long task, and then sweeps fail by their parameters.
+    BrokenWorkers,
     /// The leader is killed before and after the commit of each slot, and each slot has one run.
     Slots,
     /// One clock after the other is 300 days ahead, then all three are for 5 s, and only the slots that are due fire.
@@ -41,12 +44,21 @@ pub enum Scenario {
 }
 
 impl Scenario {
+    pub(crate) fn workers(self) -> usize {
+        if self == Self::BrokenWorkers {
+            broken_workers::WORKERS
+        } else {
+            3
+        }
+    }
+
     pub(crate) fn play(self, world: &mut World, slots: u64) -> Result<(), Stopped> {
         await_workers(world)?;
 
         match self {
             Self::Evictions => evictions(world),
             Self::FixedDemand => fixed_demand(world),
+            Self::BrokenWorkers => broken_workers::play(world, slots),
             Self::Slots => killed_leaders(world, slots),
             Self::WrongClock => wrong_clock(world),
             Self::SharedGrid => shared_grid::play(world),

@@ -2,6 +2,7 @@
 
 mod calls;
 mod clients;
+mod defects;
 mod disks;
 mod extras;
 mod fleet;
@@ -24,6 +25,7 @@ use scheduler::State;
 use worker_core::{Key, keeper::Table};
 
 pub(crate) use self::{
+    defects::{AT_ONCE_US, Defect, DefectScope},
     disks::Renewal,
     history::SegmentEvent,
     script::Stopped,
@@ -222,6 +224,7 @@ pub struct World {
     has_spending: bool,
     /// Whether workers have GPUs, which tasks ask for and faults break.
     has_gpus: bool,
+    pub(crate) defects: Vec<Defect>,
     /// Set while a scenario kills the leaders that fire slots.
     pub(crate) ambush: Option<LeaderKills>,
     /// Whether a scenario judges idle room itself, more strictly than L4 does.
@@ -286,15 +289,18 @@ impl World {
             ..Self::of(random, members, workers, workload, plant)
         };
         world.oracle.checks_spending = has_spending;
+        if defects::are_in(seed, plant) {
+            world.break_a_worker(seed);
+        }
         if gpus::are_in(seed, plant) {
             world.install_gpus();
         }
         world
     }
 
-    /// A grid with three equal workers in one zone, where nothing happens but what a scenario does.
-    pub(crate) fn scripted(seed: u64, plant: Option<Plant>) -> Self {
-        let workers = (0..3)
+    /// A grid with equal workers in one zone, where nothing happens but what a scenario does.
+    pub(crate) fn scripted(seed: u64, workers: usize, plant: Option<Plant>) -> Self {
+        let workers = (0..workers)
             .map(|number| Worker {
                 zone: Some(ZONES[0]),
                 ..Worker::new(number, 2, 0)
@@ -307,6 +313,12 @@ impl World {
             Workload::Scripted,
             plant,
         );
+
+        if plant == Some(Plant::StreaksIgnored) {
+            for member in &mut world.members {
+                member.newest_rules = 11;
+            }
+        }
 
         world.oracle.assumed = plant.and_then(Plant::invariant_beyond_rules_9);
         if world.oracle.assumed.is_some() {
@@ -356,6 +368,7 @@ impl World {
             has_features: false,
             has_spending: false,
             has_gpus: false,
+            defects: Vec::new(),
             ambush: None,
             is_audited: false,
             ghosts: 0,

@@ -56,8 +56,9 @@ const PLANTS_IN_CI: [&str; 11] = [
 ];
 
 /// Each scenario, with its length in CI and under `soak`.
-const SCENARIOS: [(&str, [&str; 2], [&str; 2]); 6] = [
+const SCENARIOS: [(&str, [&str; 2], [&str; 2]); 7] = [
     ("shared-grid", ["--seeds", "3"], ["--seeds", "100"]),
+    ("broken-workers", ["--seconds", "20"], ["--seconds", "3600"]),
     ("evictions", ["--seeds", "1"], ["--seeds", "20"]),
     ("fixed-demand", ["--seeds", "2"], ["--seeds", "100"]),
     ("slots", ["--slots", "10"], ["--slots", "1000"]),

@@ -137,7 +137,7 @@ fn expect_only_first_round(world: &mut World, job: u64) -> Result<(), Stopped> {
     )
 }
 
-fn cancel(world: &mut World, job_id: u64) -> Result<(), Stopped> {
+pub(super) fn cancel(world: &mut World, job_id: u64) -> Result<(), Stopped> {
     world.call(Request::CancelJob(CancelJobRequest {
         job_id,
         ..CancelJobRequest::default()

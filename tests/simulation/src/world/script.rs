@@ -34,7 +34,7 @@ impl LeaderKills {
 }
 
 impl World {
-    /// Plays a scenario to its end. `slots` is the length of [`Scenario::Slots`].
+    /// Plays a scenario to its end. `slots` is the length of [`Scenario::Slots`], and of [`Scenario::BrokenWorkers`] in seconds.
     pub(crate) fn play(mut self, scenario: Scenario, slots: u64) -> Run {
         if scenario == Scenario::SharedGrid {
             self.has_extras = true;

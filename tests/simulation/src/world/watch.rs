@@ -260,7 +260,7 @@ impl World {
             .filter(|job| job.tasks.is_some_and(|tasks| tasks.queued > 0));
         queued
             .map(|job| job.id)
-            .filter(|job| fits(*job))
+            .filter(|job| fits(*job) && !state.is_paused_for(&one.name, *job))
             .find(|job| {
                 let explained = state.explain(*job, None, &[]);
                 explained.is_some_and(|explained| !explained.reasons.iter().any(holds_up))

@@ -458,6 +458,9 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
                 (exit_code, 1_000 + run_us)
             }
         };
+        let (exit_code, run_us) = self
+            .defective_end(worker, key)
+            .unwrap_or((exit_code, run_us));
         // Where only node 0 runs the command, the others wait until they are stopped.
         let waits = key.ordinal > 0
             && task

@@ -183,7 +183,9 @@ impl View<'_> {
     fn findings(&self, job: &Job) -> Vec<Finding> {
         let mut findings = Vec::new();
         let has_capacity = |worker: &&Worker| {
-            self.suits(job, &worker.pool) && free_milli(worker) >= self.cpu_milli(job.id)
+            self.suits(job, &worker.pool)
+                && !self.state.is_paused_for(&worker.name, job.id)
+                && free_milli(worker) >= self.cpu_milli(job.id)
         };
         let free: Vec<&Worker> = self.workers.iter().filter(has_capacity).collect();
         let site = |worker: &Worker| (worker.pool.clone(), worker.labels["zone"].clone());
@@ -318,6 +320,7 @@ impl View<'_> {
         });
         others.find(|worker| {
             self.suits(job, &worker.pool)
+                && !self.state.is_paused_for(&worker.name, job.id)
                 && self.cpu_milli(job.id) <= worker.capacity.unwrap_or_default().cpu_milli
                 && (self.state.time_ms() + 1..by_ms).contains(&self.free_at_ms(
                     held,
