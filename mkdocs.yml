@@ -147,6 +147,7 @@ nav:
       - design/recovery.md
       - design/scheduling.md
       - design/multi-node.md
+      - design/broken-workers.md
       - design/preemption.md
       - design/schedules.md
       - design/overload.md
