@@ -50,6 +50,7 @@ mod transience;
 pub mod web;
 pub mod wire;
 pub mod workers;
+mod worker_failures;
 
 /// The public API.
 pub mod v1 {

@@ -4,6 +4,7 @@ mod absences;
 mod aws;
 mod backups;
 mod disks;
+mod pauses;
 mod route;
 mod store;
 
@@ -357,6 +358,7 @@ async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
 
     if let Ok(workers) = grid.workers().all().await {
         findings.push(self::workers(&workers));
+        findings.extend(pauses::finding(&workers));
     }
     findings.extend(absences::findings(&grid).await);
     findings.extend(backups::finding(&grid, &status.unwrap_or_default()).await);

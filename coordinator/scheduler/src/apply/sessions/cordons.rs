@@ -48,9 +48,12 @@ impl State {
 }
 
 impl Transition<'_> {
-    /// Cordons a worker, or lifts both its cordon and its quarantine. A worker that is cordoned already keeps its reason.
+    /// Cordons a worker, or lifts its cordon, quarantine and pauses. A worker that is cordoned already keeps its reason.
     pub fn set_cordon(&mut self, set: &SetCordon) -> Outcome {
         let reason = cut(&set.reason, limits::REASON_BYTES);
+        if !set.cordoned {
+            self.lift_pauses(&set.worker);
+        }
 
         if let Some(mut absence) = self.state.absences.remove(&set.worker) {
             let reason = absence.cordoned.unwrap_or_else(|| reason.to_owned());
