@@ -41,6 +41,7 @@ use crate::{
     },
     keeper::shared::Shared,
     protocol::{SetForkServer, Spawn},
+    start::progress::SpawnProgress,
     system::{
         clock::boottime_ms,
         process::{self, Reaped},
@@ -607,7 +608,7 @@ impl Server {
 }
 
 /// A spare for this order, if its server has one or will have one in a moment.
-pub(crate) fn spare(shared: &Shared, spawn: &Spawn) -> Option<Spare> {
+pub(crate) fn spare(shared: &Shared, spawn: &Spawn, progress: &SpawnProgress) -> Option<Spare> {
     // A forked process inherits the server's empty standard input.
     if spawn.fork_server.is_empty() || spawn.takes_input || spawn.terminal.is_some() {
         return None;
@@ -635,6 +636,7 @@ pub(crate) fn spare(shared: &Shared, spawn: &Spawn) -> Option<Spare> {
             }
         }
     };
+    progress.set_child(found.as_ref().map(|spare| spare.pid));
     drop(table);
     if found.is_none() {
         shared.wake_servers();

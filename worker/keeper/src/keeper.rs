@@ -21,7 +21,7 @@ use rustix::{
     io::Errno,
 };
 
-use self::{main_loop::MainLoop, shared::Shared, supervisors::Supervisors};
+use self::{main_loop::MainLoop, shared::Shared, supervisors::SupervisorPool};
 use crate::{
     KeeperError,
     connection::socket,
@@ -40,9 +40,6 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Stack of a thread; none calls deep.
 const STACK_LEN: usize = 128 << 10;
-/// Tasks that start at once: one per processor, within these bounds.
-const MIN_STARTING: usize = 2;
-const MAX_STARTING: usize = 8;
 
 /// Keeps processes for whatever agent connects at `directory`, until asked to end by SIGTERM, SIGINT or a
 /// `Shutdown`: then it kills them all.
@@ -83,7 +80,8 @@ pub fn run(directory: &Path) -> Result<(), KeeperError> {
         .set_nonblocking(true)
         .map_err(file_error(directory, socket::AGENT))?;
 
-    start_threads(&shared, adopted)?;
+    let supervisors = SupervisorPool::start(&shared, Reaper::new(&shared, adopted))?;
+    start_threads(&shared)?;
     let exec_listener = guests
         .try_clone()
         .map_err(file_error(directory, socket::EXEC))?;
@@ -96,7 +94,7 @@ pub fn run(directory: &Path) -> Result<(), KeeperError> {
         write_pid(directory)?;
     }
 
-    let result = MainLoop::new(&shared, &lock, listener, guests)?.serve();
+    let result = MainLoop::new(&shared, &lock, listener, guests, supervisors)?.serve();
 
     // The socket goes first, so that nobody connects to a keeper that is about to end.
     let _ = socket::remove(directory, socket::AGENT);
@@ -137,25 +135,11 @@ fn take_over(shared: &Shared, saved: Handover, files: Inherited) -> io::Result<O
     })
 }
 
-/// Starts the threads that spawn and watch tasks.
-fn start_threads(shared: &Arc<Shared>, adopted: Vec<i32>) -> Result<(), KeeperError> {
-    let new_stack = || Stack::new().map_err(KeeperError::system("map a stack"));
-
-    let processors = thread::available_parallelism().map_or(MIN_STARTING, usize::from);
-    let max_starting = processors.clamp(MIN_STARTING, MAX_STARTING);
-    let reaper = Reaper::new(shared, adopted);
-    let supervisors = Arc::new(Supervisors::new(reaper, max_starting));
-    for _ in 0..supervisors.threads() {
-        let supervisors = Arc::clone(&supervisors);
-        let stack = new_stack()?;
-        start_thread("supervisor", shared, move |shared| {
-            supervisors.run(shared, stack)
-        })?;
-    }
-
+/// Starts the threads that serve and watch tasks.
+fn start_threads(shared: &Arc<Shared>) -> Result<(), KeeperError> {
     start_thread("streams", shared, |shared| shared.streams.run())?;
 
-    let stack = new_stack()?;
+    let stack = Stack::new().map_err(KeeperError::system("map a stack"))?;
     start_thread("fork-servers", shared, move |shared| {
         fork_servers::run(shared, stack)
     })?;

@@ -44,6 +44,7 @@ pub use isolation::{
     },
 };
 pub use keeper::{error::KeeperError, run};
-pub use system::{clock::boottime_ms, removal::remove_tree};
+pub use system::{clock::boottime_ms, lookups, removal::remove_tree};
+pub use table::UNKILLABLE_MS;
 pub use upgrade::{HANDOVER_VERSION, own_program};
 pub use watch::disk::{filled_by, folder_to_evict};

@@ -2,7 +2,8 @@
 //! and [`spawn`] clones the process and executes its program.
 
 pub(crate) mod error;
-mod interpreter;
+pub(crate) mod interpreter;
 pub(crate) mod prepare;
+pub(crate) mod progress;
 pub(crate) mod spawn;
 pub(crate) mod spawner;

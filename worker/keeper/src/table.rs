@@ -8,6 +8,8 @@ mod ends;
 mod feeding;
 pub(crate) mod guests;
 mod handover;
+mod kills;
+pub(crate) mod spawns;
 pub(crate) mod terminals;
 
 use std::{
@@ -32,7 +34,7 @@ use crate::{
         Stop, Upgrade, Welcome, Withdraw, from_agent::Message as FromAgent,
         from_keeper::Message as ToAgent,
     },
-    start::{error::StartError, spawn::Spawned},
+    start::{error::StartError, progress::SpawnProgress, spawn::Spawned},
     stdio::{input::Input, streams::Written},
     system::{
         process, process_tree,
@@ -43,6 +45,7 @@ use crate::{
 };
 
 pub(crate) use ends::{EndedTask, EndingTask};
+pub use kills::UNKILLABLE_MS;
 
 /// Bytes of memos and ends kept for the agent; a welcome, which carries them all, must fit a frame.
 const MAX_KEPT: usize = frames::MAX_LEN - (1 << 20);
@@ -55,14 +58,13 @@ const LISTED_LEN: usize = 128;
 pub(crate) struct SpawnRequest {
     pub key: Key,
     pub spawn: Spawn,
-    /// The number of this spawn, for [`ProcessTable::end_spawn`].
-    pub number: u64,
+    pub progress: Arc<SpawnProgress>,
 }
 
 /// The outcome of a [`SpawnRequest`], before it is entered in the table.
 pub(crate) struct SpawnResult {
     pub key: Key,
-    pub number: u64,
+    pub progress: Arc<SpawnProgress>,
     pub spawned: io::Result<Spawned>,
     pub running: RunningProcess,
 }
@@ -160,13 +162,17 @@ pub(crate) struct ProcessTable {
     tags: HashSet<TaskTag>,
     /// The fork servers and their spares.
     pub servers: Servers,
-    /// The numbers of the spawns under way, whose children may not be in the table yet.
-    spawns_under_way: BTreeSet<u64>,
+    /// The spawns whose children are not in the table yet.
+    spawns_under_way: Vec<spawns::SpawnUnderWay>,
+    /// The tasks whose ends wait for a killed process.
+    kills: HashMap<Key, kills::PendingKill>,
     /// Outcomes that the thread of a sandbox has left to a supervisor.
     pub handed_back: Vec<SpawnResult>,
     /// The number of supervisors that are starting a task, and so can't reap.
     pub starting_supervisors: usize,
-    /// Whether the reaper has left an ended child for later, because a spawn under way may have made it.
+    /// The limit of that number.
+    pub max_starting: usize,
+    /// Whether the reaper has left an ended child for later, because its spawn is still under way.
     pub reaper_awaits_spawn: bool,
     /// The time at which the reaper needs a round even if no child ends. The main thread keeps that timer.
     pub reaper_due_ms: Option<u64>,
@@ -192,9 +198,11 @@ impl ProcessTable {
             terminals: HashMap::new(),
             tags: HashSet::new(),
             servers: Servers::default(),
-            spawns_under_way: BTreeSet::new(),
+            spawns_under_way: Vec::new(),
+            kills: HashMap::new(),
             handed_back: Vec::new(),
             starting_supervisors: 0,
+            max_starting: 0,
             reaper_awaits_spawn: false,
             reaper_due_ms: None,
             latest_spawn: 0,
@@ -239,6 +247,7 @@ impl ProcessTable {
         }));
 
         self.feed_on();
+        self.repeat_kill_reports();
     }
 
     /// The agent is gone.
@@ -333,25 +342,12 @@ impl ProcessTable {
         self.carry_out_effects();
 
         let (key, spawn) = taken?;
-        let number = self.begin_spawn();
-        Some(SpawnRequest { key, spawn, number })
-    }
-
-    /// Registers a spawn; returns its number for [`Self::end_spawn`].
-    pub fn begin_spawn(&mut self) -> u64 {
-        self.latest_spawn += 1;
-        self.spawns_under_way.insert(self.latest_spawn);
-        self.latest_spawn
-    }
-
-    /// Ends a spawn, after its process was entered in the table or could not be created.
-    pub fn end_spawn(&mut self, number: u64) {
-        self.spawns_under_way.remove(&number);
-    }
-
-    /// Number of the newest process that a thread began to make.
-    pub fn latest_spawn(&self) -> u64 {
-        self.latest_spawn
+        let progress = self.begin_spawn(spawns::SpawnPurpose::Task(key), now.boot_ms);
+        Some(SpawnRequest {
+            key,
+            spawn,
+            progress,
+        })
     }
 
     /// Enters a task's new process, which may have ended already, and tells the core.
@@ -359,12 +355,20 @@ impl ProcessTable {
         &mut self,
         key: Key,
         spawned: Spawned,
-        running: RunningProcess,
+        mut running: RunningProcess,
+        progress: &SpawnProgress,
         now: Now,
     ) {
         let Spawned { pid, failure } = spawned;
-        let runs_program = failure.is_none();
+        let runs_program = failure.is_none() && !progress.is_aborted();
         let takes_input = running.input.is_some();
+
+        if progress.is_aborted() {
+            // The process may be younger than the abort.
+            process::signal(pid, libc::SIGKILL);
+            self.note_kill(key, pid);
+            running.verdict = Some(spawns::NEVER_STARTED.to_owned());
+        }
 
         if let Some(tag) = running.tag {
             self.tags.insert(tag);
@@ -389,13 +393,6 @@ impl ProcessTable {
     /// Whether this child is a task's, a server, a spare or a guest.
     pub fn knows(&self, pid: i32) -> bool {
         self.pids.contains_key(&pid) || self.servers.knows(pid) || self.guests.contains_key(&pid)
-    }
-
-    /// Whether all spawns up to this number have finished, so that their children are in the table.
-    pub fn has_finished_spawns(&self, latest_spawn: u64) -> bool {
-        self.spawns_under_way
-            .first()
-            .is_none_or(|oldest| *oldest > latest_spawn)
     }
 
     /// A process says that it is a spare of this server.
@@ -505,6 +502,9 @@ impl ProcessTable {
                     let pid = process as i32;
                     if !process::has_ended(pid) {
                         self.signal(pid, signal);
+                        if signal == Signal::Kill {
+                            self.note_kill(key, pid);
+                        }
                     } else if first {
                         // A process that has exited before any signal must not be reported as stopped.
                         self.core.ended_before(key);
@@ -522,6 +522,7 @@ impl ProcessTable {
                     }));
                 }
                 Effect::Exited(key, exit) => {
+                    self.kills.remove(&key);
                     self.end_on_terminal(key, &exit);
                     self.send(ToAgent::Exited(exited(key, exit)));
                 }

@@ -47,6 +47,11 @@ pub(crate) enum Obstacle {
     Busy,
     #[error("its tasks would not survive: that takes root on a Linux kernel")]
     Tasks,
+    /// Both the change of user and `execve` would wait for that thread.
+    #[error(
+        "one of its threads waits for a file system; restart the agent when that answers again"
+    )]
+    HungThread,
     #[error("{0}")]
     System(#[from] io::Error),
 }
@@ -109,6 +114,9 @@ pub(crate) fn execute(
     let table = shared.lock();
     let mut passed = InheritedDescriptors::default();
     let (saved, _spools) = table.save(&mut passed).ok_or(Obstacle::Busy)?;
+    if shared.sandboxes.has_builders() {
+        return Err(Obstacle::HungThread);
+    }
     let has_tasks = table.core.alive() > 0;
     if has_tasks && !threads::can_end_harmlessly() {
         return Err(Obstacle::Tasks);

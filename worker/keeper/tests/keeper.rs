@@ -6,6 +6,7 @@ mod descendants;
 mod fork_servers;
 mod grid;
 mod guests;
+mod hung_shares;
 mod limits;
 mod memory;
 mod ports;

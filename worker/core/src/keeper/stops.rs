@@ -57,6 +57,29 @@ impl<T> Table<T> {
         self.end(key, End::TimeLimit, signal, now);
     }
 
+    /// Applies the time limit to a process that is still being made. Afterwards [`Table::signal`] tells the driver whether
+    /// to give that up.
+    pub fn check_slow_start(&mut self, key: Key, now: Now) {
+        let Some(process) = self.processes.get(&key) else {
+            return;
+        };
+
+        if process
+            .limit_due_ms()
+            .is_some_and(|due_ms| due_ms <= now.boot_ms)
+        {
+            self.end(key, End::TimeLimit, Signal::Ask, now);
+        }
+    }
+
+    /// Lets the run time of a process that is being made count from now, because its wait so far was the worker's.
+    pub fn restart_clock(&mut self, key: Key, now: Now) {
+        if let Some(process) = self.processes.get_mut(&key) {
+            process.start_time_ms = now.wall_ms;
+            process.start_boot_ms = now.boot_ms;
+        }
+    }
+
     /// Ends a process. A repeat can strengthen the signal, but the first reason stays.
     pub fn end(&mut self, key: Key, reason: End, signal: Signal, now: Now) {
         let Some(process) = self.processes.get_mut(&key) else {

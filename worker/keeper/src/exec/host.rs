@@ -29,12 +29,14 @@ use crate::{
     protocol::{Exec, Spawn, Window},
     start::{
         prepare::Prepared,
+        progress::SpawnProgress,
         spawn::{ChildFiles, Spawned, Stack},
     },
     system::{clock::now, signals},
     table::{
         Watch,
         guests::{Visit, tell},
+        spawns::SpawnPurpose,
         terminals::Pty,
     },
     watch::{memory, stall},
@@ -122,9 +124,12 @@ fn serve_terminal(shared: &Shared, key: Key, control: &Arc<UnixStream>) {
 }
 
 fn serve_guest(shared: &Shared, order: Exec, control: &Arc<UnixStream>) {
-    let number = shared.lock().begin_spawn();
-    let started = start(shared, order, control);
-    shared.end_spawn(shared.lock(), number);
+    let purpose = SpawnPurpose::Guest(order.key.unwrap_or_default().into());
+    let progress = shared.lock().begin_spawn(purpose, now().boot_ms);
+    shared.wake();
+
+    let started = start(shared, order, control, &progress);
+    shared.end_spawn(shared.lock(), &progress);
     match started {
         // The outputs stay open here, so that the agent sees no end of them before the guest's own.
         Ok(_outputs) => {
@@ -162,7 +167,12 @@ fn read_order(mut control: &UnixStream) -> Option<Exec> {
     }
 }
 
-fn start(shared: &Shared, order: Exec, control: &Arc<UnixStream>) -> io::Result<[OwnedFd; 2]> {
+fn start(
+    shared: &Shared,
+    order: Exec,
+    control: &Arc<UnixStream>,
+    progress: &Arc<SpawnProgress>,
+) -> io::Result<[OwnedFd; 2]> {
     let visit = order.key.and_then(|key| shared.lock().visit(key.into()));
     let visit = visit.ok_or_else(|| io::Error::other(NO_PROCESS))?;
     let is_part = order.is_part;
@@ -172,7 +182,7 @@ fn start(shared: &Shared, order: Exec, control: &Arc<UnixStream>) -> io::Result<
             of_guest: [_, stdout, stderr],
             of_agent,
         },
-    ) = start_guest(&visit, order)
+    ) = start_guest(&visit, order, progress)
         .map_err(|error| io::Error::other(format!("can't start the command: {error}")))?;
     send_descriptors(control, &of_agent);
     shared
@@ -183,7 +193,11 @@ fn start(shared: &Shared, order: Exec, control: &Arc<UnixStream>) -> io::Result<
 
 /// Starts the command of `millgrid task exec`, the *guest*, as the user and in the sandbox of the task that it visits.
 /// Returns its process, and both ends of its terminal or pipes.
-fn start_guest(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
+fn start_guest(
+    visit: &Visit,
+    order: Exec,
+    progress: &Arc<SpawnProgress>,
+) -> io::Result<(Spawned, Ends)> {
     let confinement = &visit.confinement;
 
     let command = guest_command(&visit.spawn, order.argv, &order.term);
@@ -215,7 +229,7 @@ fn start_guest(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
         control: None,
     };
     // With the task's tag, the guest and its descendants count as processes of the task.
-    let spawned = confinement.spawn(prepared, files, visit.tag, &mut Stack::new()?)?;
+    let spawned = confinement.spawn(prepared, files, visit.tag, progress, &mut Stack::new()?)?;
 
     Ok((spawned, ends))
 }

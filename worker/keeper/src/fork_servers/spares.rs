@@ -271,7 +271,7 @@ impl AssignedSpare {
                 .map_or(0, |bytes| u32::from_le_bytes(*bytes))
         };
         let unable = |step, errno: u32| {
-            let error = StartError::of_step("", &self.directory, step, errno.cast_signed());
+            let error = StartError::of_step("", &self.directory, step, errno.cast_signed(), None);
             TaskMessage::Unable(error)
         };
         match (length, [number(0), number(4), number(8)]) {

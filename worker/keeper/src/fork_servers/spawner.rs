@@ -23,9 +23,11 @@ use crate::{
     protocol::{SetForkServer, Spawn},
     start::{
         prepare::Prepared,
+        progress::SpawnProgress,
         spawn::{ChildFiles, Stack},
     },
     system::{clock::boottime_ms, signals},
+    table::spawns::SpawnPurpose,
 };
 
 /// Works for as long as the keeper lives: servers die with this very thread.
@@ -36,16 +38,18 @@ pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
         for deed in deeds {
             match deed {
                 Effect::Start(id) => {
-                    let (definition, number) = {
+                    let (definition, progress) = {
                         let mut table = shared.lock();
-                        (table.servers.definition(&id), table.begin_spawn())
+                        let progress = table.begin_spawn(SpawnPurpose::Server, boottime_ms());
+                        (table.servers.definition(&id), progress)
                     };
+                    shared.wake();
                     let started = definition.ok_or_else(|| io::ErrorKind::NotFound.into());
                     let started = started
-                        .and_then(|definition| start(shared, definition, number, &mut stack));
+                        .and_then(|definition| start(shared, definition, &progress, &mut stack));
                     let mut table = shared.lock();
                     table.servers.started(&id, started, boottime_ms());
-                    shared.end_spawn(table, number);
+                    shared.end_spawn(table, &progress);
                 }
                 Effect::Fork(id) => shared.lock().servers.fork(&id, boottime_ms()),
             }
@@ -95,11 +99,10 @@ fn wait(shared: &Shared, coming: &[(bytes::Bytes, OwnedFd)], due_ms: Option<u64>
 }
 
 /// Starts a server's program; returns its process, our end of its socket, where it lives, and its log.
-/// `number` is unique among this keeper's starts.
 fn start(
     shared: &Shared,
     definition: SetForkServer,
-    number: u64,
+    progress: &Arc<SpawnProgress>,
     stack: &mut Stack,
 ) -> io::Result<(i32, UnixStream, Confinement, Arc<File>)> {
     let SetForkServer {
@@ -116,7 +119,7 @@ fn start(
         .create(true)
         .mode(0o644)
         .open(log_path)?;
-    let overlay = format!("{directory}.overlay-{}-{number}", boottime_ms());
+    let overlay = format!("{directory}.overlay-{}-{}", boottime_ms(), progress.number);
     let spawn = Spawn {
         argv,
         env,
@@ -127,13 +130,13 @@ fn start(
     };
     let prepared = Prepared::new(&spawn).map_err(|error| io::Error::other(error.detail))?;
     let (ours, theirs) = UnixStream::pair()?;
-    let confinement = shared.confinement(&spawn, Tenant::Server)?;
+    let confinement = shared.confinement(&spawn, Tenant::Server, progress)?;
     let files = ChildFiles {
         stdin: None,
         stdout: log.as_raw_fd(),
         stderr: log.as_raw_fd(),
         control: Some(theirs.as_raw_fd()),
     };
-    let spawned = confinement.spawn(prepared, files, None, stack)?;
+    let spawned = confinement.spawn(prepared, files, None, progress, stack)?;
     Ok((spawned.pid, ours, confinement, Arc::new(log)))
 }

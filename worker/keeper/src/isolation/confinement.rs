@@ -9,6 +9,7 @@ use crate::{
     },
     start::{
         prepare::Prepared,
+        progress::SpawnProgress,
         spawn::{ChildCgroups, ChildFiles, Spawned, Stack, spawn},
     },
     system::task_tag::TaskTag,
@@ -28,9 +29,10 @@ impl Confinement {
         prepared: Prepared,
         files: ChildFiles,
         tag: Option<TaskTag>,
+        progress: &Arc<SpawnProgress>,
         stack: &mut Stack,
     ) -> io::Result<Spawned> {
-        let make = self.spawning(prepared, files, tag);
+        let make = self.spawning(prepared, files, tag, progress);
         match &self.sandbox {
             Some(sandbox) => sandbox.run(make),
             None => make(stack),
@@ -43,6 +45,7 @@ impl Confinement {
         prepared: Prepared,
         files: ChildFiles,
         tag: Option<TaskTag>,
+        progress: &Arc<SpawnProgress>,
     ) -> impl FnOnce(&mut Stack) -> io::Result<Spawned> + use<> {
         let slot = self.slot.as_deref();
         let is_container = self.sandbox.as_deref().is_some_and(Sandbox::is_container);
@@ -50,7 +53,8 @@ impl Confinement {
             member_lists: slot.map(Slot::entrances).unwrap_or_default(),
             are_roots: is_container && slot.is_some(),
         };
-        move |stack| spawn(&prepared, files, tag, &cgroups, stack)
+        let progress = Arc::clone(progress);
+        move |stack| spawn(&prepared, files, tag, &cgroups, &progress, stack)
     }
 
     /// The signal that asks the processes here to end.

@@ -13,6 +13,7 @@ mod mounts;
 mod overlay;
 mod seccomp;
 mod server_overlay;
+mod shares;
 mod tally;
 mod traces;
 mod volumes;
@@ -37,8 +38,9 @@ pub(crate) use volumes::VolumeError;
 
 use crate::{
     isolation::cgroup::Hierarchy,
-    protocol::{self, Network, RootAccess},
-    system::removal::remove_tree,
+    protocol::{self, Network, RootAccess, Spawn},
+    start::progress::SpawnProgress,
+    system::{lookups::Lookups, removal::remove_tree},
 };
 
 /// A sandbox is removed when no task has used it for this long.
@@ -57,7 +59,15 @@ pub struct Support {
 
 /// Builds this sandbox and removes it again, to find out what holds on this machine. Fails when it can't be built.
 pub fn probe(sandbox: &protocol::Sandbox) -> io::Result<Support> {
-    Sandbox::build(sandbox, &Occupant::default(), None)?.reap();
+    let reachable = sandbox.without_hung_paths(&Lookups::default());
+    Sandbox::build(
+        &reachable,
+        &Occupant::default(),
+        None,
+        Arc::default(),
+        || Ok(()),
+    )?
+    .reap();
     Ok(Support {
         landlock: landlock::is_usable(),
         cgroups: Hierarchy::find().map(|hierarchy| hierarchy.version()),
@@ -91,19 +101,39 @@ pub(crate) struct Sandboxes {
     firewalls: Mutex<Vec<Weak<Firewall>>>,
     /// The directory of each fork server's overlay, which is removed after its sandbox.
     server_overlays: Mutex<Vec<(Weak<Sandbox>, PathBuf)>>,
+    lookups: Lookups,
+    /// Each thread holds a copy of this while it builds a sandbox.
+    builders: Arc<()>,
 }
 
 impl Sandboxes {
     /// An empty sandbox. All signals must be blocked in the calling thread.
-    pub fn take(&self, spec: &protocol::Sandbox, occupant: Occupant) -> io::Result<Arc<Sandbox>> {
-        while occupant.tenant == Tenant::Task
-            && let Some(sandbox) = self.take_idle(spec)
-        {
-            if !sandbox.has_ended() {
+    pub fn take(
+        &self,
+        ordered: &protocol::Sandbox,
+        occupant: Occupant,
+        spawn: &Spawn,
+        progress: &SpawnProgress,
+    ) -> io::Result<Arc<Sandbox>> {
+        if let Some(sandbox) = self.reuse(ordered, occupant.tenant) {
+            return Ok(sandbox);
+        }
+
+        let spec = &shares::await_paths(ordered, spawn, &self.lookups, progress)?;
+        if let Some(path) = spec.left_out(ordered) {
+            // A fork server's tasks would lack the path long after its return.
+            if occupant.tenant == Tenant::Server {
+                return Err(shares::no_answer(path.as_ref()));
+            }
+            if let Some(sandbox) = self.reuse(spec, occupant.tenant) {
                 return Ok(sandbox);
             }
         }
-        let built = Sandbox::build(spec, &occupant, self.firewall(spec)?).map(Arc::new);
+
+        let builder = Arc::clone(&self.builders);
+        let check = || shares::check_build(spec, &self.lookups, progress);
+        let built =
+            Sandbox::build(spec, &occupant, self.firewall(spec)?, builder, check).map(Arc::new);
         if occupant.shares_overlay(spec) {
             self.server_overlays().push((
                 built.as_ref().map(Arc::downgrade).unwrap_or_default(),
@@ -111,6 +141,18 @@ impl Sandboxes {
             ));
         }
         built
+    }
+
+    /// Whether a thread is building a sandbox, even one that was given up.
+    pub fn has_builders(&self) -> bool {
+        Arc::strong_count(&self.builders) > 1
+    }
+
+    fn reuse(&self, spec: &protocol::Sandbox, tenant: Tenant) -> Option<Arc<Sandbox>> {
+        if tenant == Tenant::Server {
+            return None;
+        }
+        std::iter::from_fn(|| self.take_idle(spec)).find(|sandbox| !sandbox.has_ended())
     }
 
     /// Sandboxes of other images stay for their own tasks.

@@ -108,11 +108,6 @@ impl Isolation {
         self.ids.user != 0
     }
 
-    /// The user and the groups of the processes.
-    pub fn ids(&self) -> &TaskIds {
-        &self.ids
-    }
-
     /// Makes the task's user own a pipe: programs reopen `/dev/stdout` and the like, which only the owner may.
     pub fn own(&self, pipe: impl AsFd) -> rustix::io::Result<()> {
         if !self.is_apart() {

@@ -20,7 +20,7 @@ use rustix::{
     },
 };
 
-use super::shared::Shared;
+use super::{shared::Shared, supervisors::SupervisorPool};
 use crate::{
     KeeperError,
     connection::frames::Frames,
@@ -29,7 +29,7 @@ use crate::{
         clock::{boottime_ms, now},
         signals,
     },
-    table::{EndingTask, ProcessTable, UpgradeRequest},
+    table::{EndingTask, ProcessTable, UpgradeRequest, spawns::REVIEW_INTERVAL_MS},
     upgrade::{self, Obstacle},
 };
 
@@ -51,6 +51,9 @@ pub(super) struct MainLoop<'a> {
     lock: &'a File,
     listener: UnixListener,
     guests: UnixListener,
+    supervisors: SupervisorPool,
+    /// The time of the next review of the spawns under way.
+    review_due_ms: Option<u64>,
     connection: Option<Connection>,
     /// A timer on `CLOCK_BOOTTIME`, absolute.
     timer: OwnedFd,
@@ -89,12 +92,15 @@ impl<'a> MainLoop<'a> {
         lock: &'a File,
         listener: UnixListener,
         guests: UnixListener,
+        supervisors: SupervisorPool,
     ) -> Result<Self, KeeperError> {
         Ok(MainLoop {
             shared,
             lock,
             listener,
             guests,
+            supervisors,
+            review_due_ms: None,
             connection: None,
             timer: timer()?,
             due_ms: None,
@@ -106,6 +112,15 @@ impl<'a> MainLoop<'a> {
         let mut exit_due_ms = None;
         loop {
             let now = now();
+            if self
+                .review_due_ms
+                .take_if(|due_ms| *due_ms <= now.boot_ms)
+                .is_some()
+            {
+                let slow_spawns = self.shared.lock().review_spawns(now);
+                self.supervisors.make_up_for(slow_spawns);
+            }
+
             let mut table = self.shared.lock();
             table.decide(|core| core.on_time(now));
             let terminals_due_ms = table.expire_terminals(now);
@@ -124,6 +139,11 @@ impl<'a> MainLoop<'a> {
                 }
             }
 
+            if table.has_spawns() {
+                self.review_due_ms
+                    .get_or_insert(now.boot_ms + REVIEW_INTERVAL_MS);
+            }
+            let kills_due_ms = table.report_kills(now.boot_ms);
             let core_due_ms = table.core.next_due_ms();
             let upgrade = table.upgrade.take();
             drop(table);
@@ -133,6 +153,8 @@ impl<'a> MainLoop<'a> {
 
             let due_times = [
                 core_due_ms,
+                self.review_due_ms,
+                kills_due_ms,
                 exit_due_ms,
                 terminals_due_ms,
                 servers_due_ms,

@@ -27,6 +27,7 @@ use crate::{
         sandbox::{Occupant, Sandboxes, Tenant},
     },
     protocol::Spawn,
+    start::progress::SpawnProgress,
     stdio::streams::Streams,
     system::{
         clock::now,
@@ -123,8 +124,8 @@ impl Shared {
     }
 
     /// Ends a spawn and unlocks the table. Wakes a supervisor if the reaper has had to leave a child for later.
-    pub fn end_spawn(&self, mut table: MutexGuard<'_, ProcessTable>, number: u64) {
-        table.end_spawn(number);
+    pub fn end_spawn(&self, mut table: MutexGuard<'_, ProcessTable>, progress: &SpawnProgress) {
+        table.end_spawn(progress);
         let is_awaited = std::mem::take(&mut table.reaper_awaits_spawn);
         drop(table);
 
@@ -139,7 +140,12 @@ impl Shared {
     }
 
     /// An empty sandbox and an empty cgroup, as far as the order asks for them.
-    pub fn confinement(&self, spawn: &Spawn, tenant: Tenant) -> io::Result<Confinement> {
+    pub fn confinement(
+        &self,
+        spawn: &Spawn,
+        tenant: Tenant,
+        progress: &SpawnProgress,
+    ) -> io::Result<Confinement> {
         let slot = self.slot(Limits::of(spawn))?;
         let Some(spec) = spawn.sandbox() else {
             return Ok(Confinement {
@@ -155,7 +161,7 @@ impl Shared {
             overlay: spawn.overlay.as_str().into(),
             cgroups: shown.map(Slot::shown).unwrap_or_default(),
         };
-        let sandbox = Some(self.sandboxes.take(spec, occupant)?);
+        let sandbox = Some(self.sandboxes.take(spec, occupant, spawn, progress)?);
         Ok(Confinement { sandbox, slot })
     }
 

@@ -6,39 +6,86 @@
 //!
 //! Pending signals merge, so a supervisor that was woken either does all the work that there is or wakes the next one.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    thread,
+};
 
-use super::shared::Shared;
+use super::{shared::Shared, start_thread};
 use crate::{
+    KeeperError,
     start::{spawn::Stack, spawner},
     system::{clock::now, process, signals},
     watch::reaper::Reaper,
 };
 
+/// Tasks that start at once while none is slow: one per processor, within these bounds.
+const MIN_STARTING: usize = 2;
+const MAX_STARTING: usize = 8;
+
+/// The supervisors' threads. There is always one more than may start tasks, so that it can reap meanwhile.
+pub(super) struct SupervisorPool {
+    shared: Arc<Shared>,
+    supervisors: Arc<Supervisors>,
+    usual_starting: usize,
+    threads: usize,
+}
+
+impl SupervisorPool {
+    pub fn start(shared: &Arc<Shared>, reaper: Reaper) -> Result<Self, KeeperError> {
+        let processors = thread::available_parallelism().map_or(MIN_STARTING, usize::from);
+        let reaper = Mutex::new(reaper);
+        let mut pool = Self {
+            shared: Arc::clone(shared),
+            supervisors: Arc::new(Supervisors { reaper }),
+            usual_starting: processors.clamp(MIN_STARTING, MAX_STARTING),
+            threads: 0,
+        };
+
+        shared.lock().max_starting = pool.usual_starting;
+        pool.grow_to(pool.usual_starting + 1)?;
+        Ok(pool)
+    }
+
+    /// Lets two more tasks start for each supervisor that a slow spawn holds, so that even a thousand hung orders delay the
+    /// next one by only seconds. Threads never end, but are added only for orders that wait.
+    pub fn make_up_for(&mut self, slow_spawns: usize) {
+        let table = self.shared.lock();
+        let held = slow_spawns.min(table.starting_supervisors);
+        let allowed = self.usual_starting + 2 * held;
+        let needed = table.starting_supervisors + table.core.orders();
+        drop(table);
+
+        // The next review tries again.
+        let _ = self.grow_to(allowed.min(needed) + 1);
+
+        let mut table = self.shared.lock();
+        table.max_starting = allowed.min(self.threads - 1);
+        self.shared.offer_orders(table);
+    }
+
+    fn grow_to(&mut self, threads: usize) -> Result<(), KeeperError> {
+        while self.threads < threads {
+            let supervisors = Arc::clone(&self.supervisors);
+            let stack = Stack::new().map_err(KeeperError::system("map a stack"))?;
+            start_thread("supervisor", &self.shared, move |shared| {
+                supervisors.run(shared, stack)
+            })?;
+            self.threads += 1;
+        }
+        Ok(())
+    }
+}
+
 /// The state that the supervisors share beside the table.
-pub(super) struct Supervisors {
+struct Supervisors {
     /// Locked before the table, and never while a thread waits for a start.
     reaper: Mutex<Reaper>,
-    /// The most supervisors that start tasks at once. A start may block, for example on a network file system, so there
-    /// is one more thread than this to reap meanwhile.
-    max_starting: usize,
 }
 
 impl Supervisors {
-    pub fn new(reaper: Reaper, max_starting: usize) -> Supervisors {
-        Supervisors {
-            reaper: Mutex::new(reaper),
-            max_starting,
-        }
-    }
-
-    /// The number of threads that must call [`Supervisors::run`].
-    pub fn threads(&self) -> usize {
-        self.max_starting + 1
-    }
-
     /// Works for as long as the keeper lives: the processes made here die with this very thread.
-    pub fn run(&self, shared: &Arc<Shared>, mut stack: Stack) -> ! {
+    fn run(&self, shared: &Arc<Shared>, mut stack: Stack) -> ! {
         signals::block_all();
 
         // The work comes first, because an upgrade hands over children and orders without a signal.
@@ -64,7 +111,7 @@ impl Supervisors {
                 continue;
             }
 
-            if table.starting_supervisors == self.max_starting {
+            if table.starting_supervisors >= table.max_starting {
                 break;
             }
             let Some(request) = table.next_order(now()) else {

@@ -4,7 +4,7 @@ use std::{fmt::Display, io, os::raw::c_int};
 
 use worker_core::End;
 
-use super::interpreter;
+use super::interpreter::ProgramHead;
 
 /// The end of a task whose program never ran.
 #[derive(Debug)]
@@ -62,7 +62,13 @@ impl StartError {
     }
 
     /// Explains a step that has failed with `errno` in a new process.
-    pub fn of_step(command: &str, directory: &str, step: SpawnStep, errno: c_int) -> StartError {
+    pub fn of_step(
+        command: &str,
+        directory: &str,
+        step: SpawnStep,
+        errno: c_int,
+        head: Option<&ProgramHead>,
+    ) -> StartError {
         let reason = io::Error::from_raw_os_error(errno);
         let is_fault_of_machine = matches!(
             errno,
@@ -77,8 +83,8 @@ impl StartError {
             SpawnStep::Program if is_fault_of_machine => {
                 Self::not_started(format!("cannot load `{command}`: {reason}"))
             }
-            SpawnStep::Program if is_missing => match interpreter::missing(command, directory) {
-                Some(detail) => Self::not_found(detail),
+            SpawnStep::Program if is_missing => match head {
+                Some(head) => Self::not_found(head.missing_interpreter(command)),
                 None => Self::not_found(format!("`{command}` was not found")),
             },
             SpawnStep::Program => {

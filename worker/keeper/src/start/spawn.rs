@@ -19,10 +19,11 @@ use libc::{STDERR_FILENO, STDIN_FILENO, STDOUT_FILENO};
 
 use crate::{
     fork_servers::CONTROL,
-    isolation::rights::Rights,
     start::{
         error::{SpawnStep, StartError},
+        interpreter::ProgramHead,
         prepare::Prepared,
+        progress::SpawnProgress,
     },
     system::task_tag::TaskTag,
 };
@@ -112,6 +113,7 @@ pub(crate) fn spawn(
     files: ChildFiles,
     tag: Option<TaskTag>,
     cgroups: &ChildCgroups,
+    progress: &SpawnProgress,
     stack: &mut Stack,
 ) -> io::Result<Spawned> {
     let mut setup = ChildSetup {
@@ -121,6 +123,7 @@ pub(crate) fn spawn(
         cgroups,
         parent: prepared.isolation.keeper(),
         failed: None,
+        head: None,
     };
 
     // SAFETY: the new process runs `child_main` on a stack of its own, in our memory, while this thread waits: so
@@ -130,8 +133,9 @@ pub(crate) fn spawn(
         libc::clone(
             child_main,
             stack.top(),
-            libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD,
+            libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_PARENT_SETTID | libc::SIGCHLD,
             ptr::from_mut(&mut setup).cast(),
+            progress.child_pointer(),
         )
     };
     if pid < 0 {
@@ -140,20 +144,19 @@ pub(crate) fn spawn(
 
     // SAFETY: written by the new process, behind the compiler's back, before this thread went on.
     let failed = unsafe { ptr::read_volatile(&setup.failed) };
-    let failure = failed.map(|failed| explain(prepared, failed));
+    let failure = failed.map(|failed| explain(&setup, failed));
     Ok(Spawned { pid, failure })
 }
 
-/// Describes a failed step. That may read the task's program, so it is done with the task's permissions.
-fn explain(prepared: &Prepared, FailedStep { step, errno }: FailedStep) -> StartError {
-    let _rights = match Rights::of_task(prepared.isolation.ids()) {
-        Ok(rights) => rights,
-        Err(error) => return StartError::cannot_make("process", error),
-    };
+/// Describes a failed step.
+fn explain(setup: &ChildSetup<'_>, FailedStep { step, errno }: FailedStep) -> StartError {
+    // SAFETY: written by the new process, like the failed step.
+    let head = unsafe { ptr::read_volatile(&setup.head) };
 
+    let prepared = setup.prepared;
     let command = String::from_utf8_lossy(prepared.command());
     let directory = prepared.directory.to_string_lossy();
-    StartError::of_step(&command, &directory, step, errno)
+    StartError::of_step(&command, &directory, step, errno, head.as_ref())
 }
 
 /// The arguments of a new process, and the place where it leaves its failure for the keeper.
@@ -165,6 +168,8 @@ struct ChildSetup<'a> {
     /// The keeper's process id, as the new process sees it.
     parent: i32,
     failed: Option<FailedStep>,
+    /// The first bytes of a program that exists and could not be loaded.
+    head: Option<ProgramHead>,
 }
 
 #[derive(Clone, Copy)]
@@ -181,10 +186,14 @@ extern "C" fn child_main(setup: *mut c_void) -> c_int {
     unsafe {
         let setup = &mut *setup.cast::<ChildSetup<'_>>();
         let failed = match set_up(setup) {
-            Ok(()) => FailedStep {
-                step: SpawnStep::Program,
-                errno: execute(setup.prepared),
-            },
+            Ok(()) => {
+                let errno = execute(setup.prepared);
+                ptr::write_volatile(&mut setup.head, ProgramHead::read(setup.prepared));
+                FailedStep {
+                    step: SpawnStep::Program,
+                    errno,
+                }
+            }
             Err(failed) => failed,
         };
         ptr::write_volatile(&mut setup.failed, Some(failed));

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, MutexGuard},
 };
 
-use worker_core::Key;
+use worker_core::{Exit, Key};
 
 use crate::{
     exec,
@@ -23,6 +23,7 @@ use crate::{
     start::{
         error::StartError,
         prepare::Prepared,
+        progress::SpawnProgress,
         spawn::{ChildFiles, Spawned, Stack},
     },
     stdio::{input::Input, streams::Written},
@@ -31,7 +32,7 @@ use crate::{
         process,
         usage::{MemoryPeak, Usage},
     },
-    table::{ProcessTable, RunningProcess, SpawnRequest, SpawnResult},
+    table::{ProcessTable, RunningProcess, SpawnRequest, SpawnResult, spawns::NEVER_STARTED},
 };
 
 /// A task for which all is ready but the clone.
@@ -47,14 +48,18 @@ struct PreparedTask {
 /// The caller must block all signals, outlive the process, and look for orders afterwards: a task that gets no process
 /// releases its successor.
 pub(crate) fn start_task(shared: &Arc<Shared>, stack: &mut Stack, request: SpawnRequest) {
-    let SpawnRequest { key, spawn, number } = request;
+    let SpawnRequest {
+        key,
+        spawn,
+        progress,
+    } = request;
     let PreparedTask {
         mut prepared,
         running,
         forked,
-    } = match prepare(shared, spawn) {
+    } = match prepare(shared, spawn, &progress) {
         Ok(task) => task,
-        Err(error) => return give_up(shared, key, number, error),
+        Err(error) => return give_up(shared, key, &progress, error),
     };
 
     if let Some(spare) = &forked {
@@ -64,7 +69,7 @@ pub(crate) fn start_task(shared: &Arc<Shared>, stack: &mut Stack, request: Spawn
         });
         let result = SpawnResult {
             key,
-            number,
+            progress,
             spawned,
             running,
         };
@@ -78,14 +83,16 @@ pub(crate) fn start_task(shared: &Arc<Shared>, stack: &mut Stack, request: Spawn
         Err(error) => {
             shared.streams.close(running.written);
             let error = StartError::cannot_make("terminal", error);
-            return give_up(shared, key, number, error);
+            return give_up(shared, key, &progress, error);
         }
     };
     prepared.has_terminal = terminal.is_some();
 
     let sandbox = running.confinement.sandbox.clone();
     let files = child_files(&running, terminal.as_ref());
-    let make_process = running.confinement.spawning(prepared, files, running.tag);
+    let make_process = running
+        .confinement
+        .spawning(prepared, files, running.tag, &progress);
     let make_result = move |stack: &mut Stack| {
         let spawned = make_process(stack);
         // `files` has only the number of this descriptor, so it had to stay open until now.
@@ -93,7 +100,7 @@ pub(crate) fn start_task(shared: &Arc<Shared>, stack: &mut Stack, request: Spawn
 
         SpawnResult {
             key,
-            number,
+            progress,
             spawned,
             running,
         }
@@ -175,7 +182,11 @@ fn spawn_in_sandbox(
 
 /// Makes a task's pipes. Then takes its process from a fork server if one offers it, or else gets it a tag, a sandbox
 /// and a cgroup.
-fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<PreparedTask, StartError> {
+fn prepare(
+    shared: &Shared,
+    mut spawn: Spawn,
+    progress: &SpawnProgress,
+) -> Result<PreparedTask, StartError> {
     let prepared = Prepared::new(&spawn)?;
 
     let input = if spawn.takes_input {
@@ -190,14 +201,14 @@ fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<PreparedTask, StartError
         .open(&spawn, &prepared.isolation)
         .map_err(|error| StartError::cannot_make("pipe", error))?;
 
-    let forked = take_forked_process(shared, &spawn, &written);
+    let forked = take_forked_process(shared, &spawn, &written, progress);
     let tag = match &forked {
         Some(spare) => spare.tag(),
         None => shared.next_tag(),
     };
     let confinement = match &forked {
         Some(spare) => spare.confinement().clone(),
-        None => match shared.confinement(&spawn, Tenant::Task) {
+        None => match shared.confinement(&spawn, Tenant::Task, progress) {
             Ok(confinement) => confinement,
             Err(error) => {
                 shared.streams.close(written);
@@ -244,7 +255,7 @@ pub(crate) fn record(
 ) {
     let SpawnResult {
         key,
-        number,
+        progress,
         spawned,
         running,
     } = result;
@@ -256,7 +267,7 @@ pub(crate) fn record(
             return give_up(
                 shared,
                 key,
-                number,
+                &progress,
                 StartError::cannot_make("process", error),
             );
         }
@@ -265,44 +276,58 @@ pub(crate) fn record(
     if running.memory_mib > 0 {
         shared.to_watch.notify_one();
     }
-    table.insert_process(key, spawned, running, now());
+    table.insert_process(key, spawned, running, &progress, now());
     if let Some(spare) = forked
         && shared.listen_to(&spare).is_ok()
     {
         table.servers.lend(spare);
     }
 
-    finish(shared, table, number);
+    finish(shared, table, &progress);
 }
 
 /// Ends a task that got no process.
-fn give_up(shared: &Shared, key: Key, number: u64, error: StartError) {
+fn give_up(shared: &Shared, key: Key, progress: &SpawnProgress, error: StartError) {
     let mut table = shared.lock();
-    table.decide(|core| core.not_made(key, error.end, error.detail, now()));
-    finish(shared, table, number);
+    if progress.is_aborted() {
+        // The core puts in the reason of the stop.
+        let exit = Exit {
+            detail: NEVER_STARTED.to_owned(),
+            ..Exit::default()
+        };
+        table.decide(|core| core.ended(key, exit, now()));
+    } else {
+        table.decide(|core| core.not_made(key, error.end, error.detail, now()));
+    }
+    finish(shared, table, progress);
 }
 
 /// Ends a spawn and unlocks the table. The main thread has a message to send then.
-fn finish(shared: &Shared, table: MutexGuard<'_, ProcessTable>, number: u64) {
-    shared.end_spawn(table, number);
+fn finish(shared: &Shared, table: MutexGuard<'_, ProcessTable>, progress: &SpawnProgress) {
+    shared.end_spawn(table, progress);
     shared.wake_soon();
 }
 
 /// The process from the fork server that the order names, if it has one that can take the task.
-fn take_forked_process(shared: &Shared, spawn: &Spawn, written: &Written) -> Option<AssignedSpare> {
-    let mut spare = fork_servers::spare(shared, spawn)?;
+fn take_forked_process(
+    shared: &Shared,
+    spawn: &Spawn,
+    written: &Written,
+    progress: &SpawnProgress,
+) -> Option<AssignedSpare> {
+    let mut spare = fork_servers::spare(shared, spawn, progress)?;
 
     let confined = confine_spare(shared, &mut spare, spawn);
     // A spare that was killed earlier would be reported as a killed task.
     if process::has_ended(spare.pid) || confined.is_err() {
-        discard_spare(shared, spare);
+        discard_spare(shared, spare, progress);
         return None;
     }
 
     match spare.become_task(spawn, written.paths()) {
         Ok(assigned) => Some(assigned),
         Err(spare) => {
-            discard_spare(shared, spare);
+            discard_spare(shared, spare, progress);
             None
         }
     }
@@ -328,7 +353,7 @@ fn confine_spare(shared: &Shared, spare: &mut Spare, spawn: &Spawn) -> io::Resul
 }
 
 /// Kills a spare that could not take its task.
-fn discard_spare(shared: &Shared, spare: Spare) {
+fn discard_spare(shared: &Shared, spare: Spare, progress: &SpawnProgress) {
     // The id is safe to signal: the spare is not reaped before this spawn has finished.
     process::signal_group(spare.pid, libc::SIGKILL);
     if let Some(sandbox) = &spare.confinement.sandbox
@@ -338,5 +363,11 @@ fn discard_spare(shared: &Shared, spare: Spare) {
         sandbox.kill();
     }
 
-    shared.lock().servers.given_up(&spare);
+    let mut table = shared.lock();
+    table.servers.given_up(&spare);
+    progress.set_child(None);
+    drop(table);
+
+    // The reaper may have left the spare for later.
+    shared.wake_supervisor();
 }

@@ -2,6 +2,8 @@
 
 use std::{io, mem, ptr};
 
+use rustix::process::{Pid, test_kill_process};
+
 use crate::system::usage::Usage;
 
 /// The exit status and resource usage of a reaped process.
@@ -134,6 +136,11 @@ pub(crate) fn signal(pid: i32, signal: i32) {
     debug_assert!(pid > 1);
     // SAFETY: plain numbers.
     unsafe { libc::kill(pid, signal) };
+}
+
+/// Whether a process exists, and the keeper has the right to signal it.
+pub(crate) fn may_signal(pid: i32) -> bool {
+    Pid::from_raw(pid).is_some_and(|pid| test_kill_process(pid).is_ok())
 }
 
 /// Whether two processes have one address space, as between `vfork` and `exec`; false if the kernel doesn't tell.

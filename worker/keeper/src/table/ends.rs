@@ -55,6 +55,8 @@ pub(crate) struct EndedTask {
     /// Whether an exit with 0 is a success even after a kill for lack of memory.
     own_exit_code: bool,
     verdict: Option<String>,
+    /// A shared path that the sandbox of a failed task has lacked.
+    left_out: Option<String>,
     lost: Option<LostOutput>,
     input_read: Option<u64>,
 }
@@ -100,6 +102,12 @@ impl EndingTask {
             .unwrap_or_default();
         account.out_of_memory |= running.was_out_of_memory;
 
+        let has_failed = used.exit_code != 0 || used.signal != 0;
+        let left_out = match (&sandbox, running.spawn.sandbox()) {
+            (Some(built), Some(ordered)) if has_failed => built.spec().left_out(ordered).cloned(),
+            _ => None,
+        };
+
         if let Some(sandbox) = sandbox {
             used.include(sandbox.take_usage());
             sandboxes.give_back(sandbox, running.spawn.overlay.as_ref());
@@ -123,6 +131,7 @@ impl EndingTask {
             account,
             own_exit_code: running.spawn.own_exit_code,
             verdict: running.verdict,
+            left_out,
             lost,
             input_read,
         }
@@ -152,6 +161,8 @@ impl EndedTask {
             )
         } else if self.account.out_of_memory && has_survived {
             "one of its processes was killed for lack of memory".to_owned()
+        } else if let Some(path) = self.left_out {
+            format!("its sandbox lacked `{path}`, which didn't answer when the task started")
         } else {
             String::new()
         };

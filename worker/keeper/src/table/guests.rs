@@ -108,6 +108,14 @@ impl ProcessTable {
             .for_each(|(pid, _)| process_tree::kill(*pid));
     }
 
+    /// The processes of a task's guests.
+    pub fn guests_of(&self, key: Key) -> impl Iterator<Item = i32> {
+        self.guests
+            .iter()
+            .filter(move |(_, guest)| guest.visit.key == key)
+            .map(|(pid, _)| *pid)
+    }
+
     /// Whether this child is a guest whose process group outlives it. Open MPI's daemon leaves that group only after its
     /// parent has exited.
     pub(super) fn may_leave_daemons(&self, pid: i32) -> bool {

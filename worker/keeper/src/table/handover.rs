@@ -17,6 +17,7 @@ use crate::{
     stdio::{input::Input, streams::PauseGuard},
     system::{
         clock::now,
+        lookups::Lookups,
         task_tag::TaskTag,
         usage::{MemoryPeak, Usage},
     },
@@ -185,10 +186,13 @@ impl ProcessTable {
                 &used.map(|cgroup| cgroup.name.as_str()).collect::<Vec<_>>(),
             );
         }
-        let sandboxes = handover
-            .sandboxes
-            .into_iter()
-            .map(|(init, saved)| Ok((init, Arc::new(Sandbox::restore(init, saved, files)?))));
+        let lookups = Lookups::default();
+        let sandboxes = handover.sandboxes.into_iter().map(|(init, saved)| {
+            Ok((
+                init,
+                Arc::new(Sandbox::restore(init, saved, files, &lookups)?),
+            ))
+        });
         let sandboxes = sandboxes.collect::<io::Result<HashMap<_, _>>>()?;
         for saved in handover.processes {
             let signal = if saved.killed {

@@ -9,7 +9,6 @@ mod usage;
 use std::{
     collections::BTreeMap,
     fs,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
@@ -22,7 +21,7 @@ use worker_core::{FILLED_DISK, OVER_LIMIT};
 use crate::{
     keeper::shared::Shared,
     protocol::Disk,
-    system::{clock::now, process_tree},
+    system::{clock::now, lookups, process_tree},
     table::{Watch, Watched},
 };
 
@@ -220,12 +219,13 @@ fn deleted(task: &Watched, device: u64, unit: Unit) -> u64 {
     let is_in_overlay =
         |path: &Path| has_overlay && statfs(path).is_ok_and(|found| found.f_type == OVERLAYFS);
     let deleted = open.map(|entry| entry.path()).filter_map(|path| {
-        fs::metadata(&path)
-            .ok()
-            .filter(|file| file.nlink() == 0 && (file.dev() == device || is_in_overlay(&path)))
+        // An open file may be on a share that hangs.
+        let file = lookups::status_of_path(&path).ok()?;
+        let is_on_device = || lookups::device(&file) == device || is_in_overlay(&path);
+        (file.stx_nlink == 0 && is_on_device()).then_some(file)
     });
     deleted
-        .map(|file| (file.ino(), unit.of_file(file.blocks() * 512)))
+        .map(|file| (file.stx_ino, unit.of_file(file.stx_blocks * 512)))
         .collect::<BTreeMap<_, _>>()
         .values()
         .sum()

@@ -21,10 +21,12 @@ use crate::{
     table::{EndingTask, ProcessTable},
 };
 
-/// The timeout for a task's killed processes to exit: a process may hang in the kernel.
+/// The time after which a task ends without the processes that the keeper may not kill, such as those under `sudo`.
 const EXIT_TIMEOUT_MS: u64 = 2_000;
 /// The polling interval while ended tasks still have processes.
 const POLL_INTERVAL_MS: u64 = 20;
+/// The same while all those processes hang in the kernel.
+const HUNG_POLL_INTERVAL_MS: u64 = 500;
 /// The most children that are reaped in one round, so that a flood of orphans delays no end and no start.
 const MAX_REAPED: usize = 64;
 /// The most stopped children that are handled in one round.
@@ -38,45 +40,53 @@ pub(crate) struct Reaper {
     orphans: Orphans,
     /// The orphans that were seen and not reaped yet.
     known: HashMap<i32, Orphan>,
-    /// Ended children that the table doesn't know yet, each with the number of the latest spawn when it was first seen.
-    unclaimed: HashMap<i32, u64>,
     /// Tasks whose main process has exited, and whose end is not reported yet.
     leaving: Vec<LeavingTask>,
     /// The keeper's own tag, shared by processes that belong to no task yet.
     untagged: Option<TaskTag>,
     /// The time of the next search for strays; set if a task has ended since the last search, or there are suspects.
     strays_due_ms: Option<u64>,
-    /// The number of the latest spawn that had begun when the suspects were found.
-    suspected: u64,
 }
 
 /// The outcome of [`Reaper::reap`].
 #[derive(Debug, PartialEq, Eq)]
 enum Reaping {
     Done,
-    /// A spawn under way may have made the child. Its end brings another round.
+    /// A spawn under way has made the child. Its end brings another round.
     Postponed,
 }
 
 /// A task whose end waits for its other processes.
 struct LeavingTask {
     task: EndingTask,
-    /// The time at which the end is reported regardless; set when the first of those processes is killed.
+    /// The end of [`EXIT_TIMEOUT_MS`]; set when the first of those processes is killed.
     deadline_ms: Option<u64>,
 }
 
 impl LeavingTask {
+    fn next_poll_ms(&self) -> u64 {
+        let now_ms = boottime_ms();
+        if self.is_overdue(now_ms) {
+            now_ms + HUNG_POLL_INTERVAL_MS
+        } else {
+            now_ms + POLL_INTERVAL_MS
+        }
+    }
+
     /// Sets the deadline, unless there is one.
     fn start_timeout(&mut self, now_ms: u64) {
         self.deadline_ms.get_or_insert(now_ms + EXIT_TIMEOUT_MS);
+    }
+
+    fn is_overdue(&self, now_ms: u64) -> bool {
+        self.deadline_ms
+            .is_some_and(|deadline_ms| deadline_ms <= now_ms)
     }
 }
 
 #[derive(Clone, Copy)]
 struct Orphan {
     tag: Option<TaskTag>,
-    /// The number of the latest spawn when the orphan was found: its task may run but not be in the table yet.
-    latest_spawn: u64,
     killed: bool,
 }
 
@@ -87,11 +97,9 @@ impl Reaper {
             shared: Arc::clone(shared),
             orphans: Orphans::new().except(adopted),
             known: HashMap::new(),
-            unclaimed: HashMap::new(),
             leaving: Vec::new(),
             untagged: TaskTag::of(std::process::id() as i32),
             strays_due_ms: None,
-            suspected: 0,
         }
     }
 
@@ -119,12 +127,11 @@ impl Reaper {
     fn reap_ended(&mut self) {
         for _ in 0..MAX_REAPED {
             let Some(pid) = process::ended_child() else {
-                return self.unclaimed.clear();
+                return;
             };
             if self.reap(pid) == Reaping::Postponed {
                 return;
             }
-            self.unclaimed.remove(&pid);
         }
 
         self.shared.wake_supervisor();
@@ -134,18 +141,18 @@ impl Reaper {
     fn reap(&mut self, pid: i32) -> Reaping {
         let shared = Arc::clone(&self.shared);
         let mut table = shared.lock();
+
+        // A child may exit before the thread that made it has entered it in the table.
+        if table.is_spawning(pid) {
+            table.reaper_awaits_spawn = true;
+            return Reaping::Postponed;
+        }
+
         if !table.knows(pid) {
             let is_orphan = self.known.contains_key(&pid) || self.orphans.look().contains(&pid);
             if is_orphan {
                 self.reap_orphan(pid, &mut table);
                 return Reaping::Done;
-            }
-
-            // A child may exit before the thread that made it has entered it in the table.
-            let latest_spawn = *self.unclaimed.entry(pid).or_insert(table.latest_spawn());
-            if !table.has_finished_spawns(latest_spawn) {
-                table.reaper_awaits_spawn = true;
-                return Reaping::Postponed;
             }
         }
 
@@ -200,10 +207,7 @@ impl Reaper {
             let are_orphans_gone = self.check_orphans(&mut leaving, now_ms);
 
             let is_all_gone = is_sandbox_clear && are_guests_gone && are_orphans_gone;
-            let is_overdue = leaving
-                .deadline_ms
-                .is_some_and(|deadline_ms| deadline_ms <= now_ms);
-            if is_all_gone || is_overdue {
+            if is_all_gone || (leaving.is_overdue(now_ms) && !self.awaits_killed(&leaving.task)) {
                 ended.push(leaving.task);
             } else {
                 self.leaving.push(leaving);
@@ -215,16 +219,34 @@ impl Reaper {
         }
     }
 
+    /// Whether a process of the task has outlived SIGKILL. If so, the table is told which.
+    fn awaits_killed(&self, task: &EndingTask) -> bool {
+        let tag = task.tag();
+        let in_sandbox = task.sandbox().map(|sandbox| sandbox.orphans(tag));
+        let orphans = self
+            .known
+            .iter()
+            .filter(|(_, orphan)| tag.is_some() && orphan.tag == tag)
+            .map(|(pid, _)| *pid);
+
+        let mut table = self.shared.lock();
+        let survivor = orphans
+            .chain(in_sandbox.unwrap_or_default())
+            .chain(table.guests_of(task.key))
+            .filter(|pid| process::may_signal(*pid))
+            .min();
+        if let Some(pid) = survivor {
+            table.note_kill(task.key, pid);
+        }
+        survivor.is_some()
+    }
+
     /// Records the orphans that are new.
     fn find_orphans(&mut self) {
         for pid in self.orphans.look() {
-            self.known.entry(pid).or_insert_with(|| {
-                let latest_spawn = self.shared.lock().latest_spawn();
-                Orphan {
-                    tag: TaskTag::of(pid),
-                    latest_spawn,
-                    killed: false,
-                }
+            self.known.entry(pid).or_insert_with(|| Orphan {
+                tag: TaskTag::of(pid),
+                killed: false,
             });
         }
     }
@@ -259,8 +281,7 @@ impl Reaper {
             return table.has_grace(&task.key);
         }
 
-        let may_be_starting = !table.has_finished_spawns(orphan.latest_spawn);
-        table.is_tagged(&tag) || may_be_starting
+        table.is_tagged(&tag) || table.is_spawning_tag(tag)
     }
 
     /// Kills a task's leftovers in its sandbox, except during a grace period; returns whether there were none.
@@ -338,7 +359,7 @@ impl Reaper {
     /// Has the main thread wake a supervisor for the next poll or search. The calling thread can't keep that timer,
     /// because it may block in a start.
     fn schedule_round(&self) {
-        let poll_due_ms = (!self.leaving.is_empty()).then(|| boottime_ms() + POLL_INTERVAL_MS);
+        let poll_due_ms = self.leaving.iter().map(LeavingTask::next_poll_ms).min();
         let Some(due_ms) = poll_due_ms.or(self.strays_due_ms) else {
             return;
         };
@@ -363,16 +384,9 @@ impl Reaper {
         let next_search_ms = now_ms + STRAY_SEARCH_INTERVAL_MS;
         let shared = Arc::clone(&self.shared);
         let mut table = shared.lock();
-        if !table.has_finished_spawns(self.suspected) {
-            // A spawn that was under way at the last search is not in the table yet.
-            self.strays_due_ms = Some(next_search_ms);
-            return;
-        }
-
         self.confirm_suspects(&mut table);
         self.find_suspects(&mut table);
 
-        self.suspected = table.latest_spawn();
         self.strays_due_ms = if table.suspects.is_empty() {
             None
         } else {
@@ -384,12 +398,10 @@ impl Reaper {
     fn confirm_suspects(&mut self, table: &mut ProcessTable) {
         for (pid, tag) in std::mem::take(&mut table.suspects) {
             // A different tag means that the process id was reused.
-            if !table.knows(pid) && TaskTag::of(pid) == tag {
-                self.known.entry(pid).or_insert(Orphan {
-                    tag,
-                    latest_spawn: 0,
-                    killed: false,
-                });
+            if !table.knows(pid) && !table.is_spawning(pid) && TaskTag::of(pid) == tag {
+                self.known
+                    .entry(pid)
+                    .or_insert(Orphan { tag, killed: false });
             }
         }
     }
@@ -399,7 +411,8 @@ impl Reaper {
         for pid in process_tree::children(std::process::id() as i32) {
             let tag = TaskTag::of(pid);
             let has_task_tag = tag.is_some() && tag != self.untagged;
-            let is_known = table.knows(pid) || self.known.contains_key(&pid);
+            let is_known =
+                table.knows(pid) || table.is_spawning(pid) || self.known.contains_key(&pid);
             if has_task_tag && !is_known {
                 table.suspects.insert(pid, tag);
             }
@@ -414,6 +427,13 @@ mod tests {
     use std::process::{Child, Command};
 
     use super::*;
+    use crate::{start::progress::SpawnProgress, table::spawns::SpawnPurpose};
+
+    fn begin_spawn(shared: &Shared, child: Option<i32>) -> Arc<SpawnProgress> {
+        let progress = shared.lock().begin_spawn(SpawnPurpose::Server, 0);
+        progress.set_child(child);
+        progress
+    }
 
     /// A child that has the tag of a task of which nobody knows.
     fn tagged(shared: &Shared) -> (Child, i32, Option<TaskTag>) {
@@ -428,31 +448,24 @@ mod tests {
     fn an_orphan_lives_as_long_as_its_task_may_be_in_the_making() {
         let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
         let (mut child, pid, tag) = tagged(&shared);
-        let latest_spawn = shared.lock().begin_spawn();
+        let making = begin_spawn(&shared, Some(pid));
         let mut reaper = Reaper::new(&shared, Vec::new());
-        reaper.known.insert(
-            pid,
-            Orphan {
-                tag,
-                latest_spawn,
-                killed: false,
-            },
-        );
+        reaper.known.insert(pid, Orphan { tag, killed: false });
         reaper.end_orphans();
         assert!(!reaper.known[&pid].killed);
         // The orphan can't belong to a spawn that begins later.
-        shared.lock().begin_spawn();
-        shared.lock().end_spawn(latest_spawn);
+        begin_spawn(&shared, None);
+        shared.lock().end_spawn(&making);
         reaper.end_orphans();
         assert!(reaper.known[&pid].killed);
         child.wait().unwrap();
     }
 
     #[test]
-    fn an_unknown_child_is_left_only_for_the_spawns_that_may_have_made_it() {
+    fn an_unknown_child_is_left_only_for_the_spawn_that_made_it() {
         let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
-        let making = shared.lock().begin_spawn();
         let (mut child, pid, _) = tagged(&shared);
+        let making = begin_spawn(&shared, Some(pid));
         let mut reaper = Reaper::new(&shared, Vec::new());
         // A test may run on the main thread, whose children count as orphans.
         reaper.orphans = Orphans::new().except(vec![pid]);
@@ -460,8 +473,8 @@ mod tests {
         assert_eq!(reaper.reap(pid), Reaping::Postponed);
         assert!(shared.lock().reaper_awaits_spawn);
 
-        shared.lock().begin_spawn();
-        shared.end_spawn(shared.lock(), making);
+        begin_spawn(&shared, None);
+        shared.end_spawn(shared.lock(), &making);
         assert!(!shared.lock().reaper_awaits_spawn);
         assert_eq!(reaper.reap(pid), Reaping::Done);
 
@@ -472,17 +485,17 @@ mod tests {
     #[test]
     fn a_stray_is_found_while_other_processes_are_made_all_the_time() {
         let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
-        let mut making = shared.lock().begin_spawn();
+        let mut making = begin_spawn(&shared, None);
         let (mut child, pid, _) = tagged(&shared);
         let mut reaper = Reaper::new(&shared, Vec::new());
         for found in [false, true] {
             reaper.strays_due_ms = Some(0);
             reaper.find_strays();
             assert_eq!(reaper.known.contains_key(&pid), found);
-            let next = shared.lock().begin_spawn();
+            let next = begin_spawn(&shared, None);
             shared
                 .lock()
-                .end_spawn(std::mem::replace(&mut making, next));
+                .end_spawn(&std::mem::replace(&mut making, next));
         }
         child.kill().unwrap();
         child.wait().unwrap();

@@ -36,6 +36,7 @@ fn heard(keeper: &mut Keeper) -> String {
         from_keeper::Message::Exited(exited) => format!("-{}", exited.key.unwrap().job_id),
         from_keeper::Message::Expired(_) => "expired".into(),
         from_keeper::Message::Welcome(_) => "welcome".into(),
+        from_keeper::Message::Unkillable(_) => "unkillable".into(),
         from_keeper::Message::Fed(_) => "fed".into(),
         from_keeper::Message::NotUpgraded(_) => "not upgraded".into(),
     }

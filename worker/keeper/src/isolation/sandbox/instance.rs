@@ -20,7 +20,7 @@ use std::{
 
 use super::{
     ServerOverlay, checked, container, during, firewall::Firewall, init::Init, landlock, mounts,
-    overlay::Overlay, seccomp, traces::Traces,
+    overlay::Overlay, seccomp, shares::POLL_INTERVAL, traces::Traces,
 };
 use crate::{
     isolation::cgroup::ShownCgroup,
@@ -82,13 +82,18 @@ pub(crate) struct Sandbox {
 
 impl Sandbox {
     /// Builds a sandbox, which keeps the firewall in place until its last process is gone.
+    ///
+    /// While the build is slow, `check` is called at intervals, and an error gives it up. Its thread holds `builder` until it is
+    /// done, and then removes a sandbox that nobody waits for.
     pub(super) fn build(
         sandbox: &protocol::Sandbox,
         occupant: &Occupant,
         firewall: Option<Arc<Firewall>>,
+        builder: Arc<()>,
+        check: impl Fn() -> io::Result<()>,
     ) -> io::Result<Sandbox> {
         let (work, orders) = mpsc::channel::<Work>();
-        let (tell, built) = mpsc::sync_channel(1);
+        let (tell, built) = mpsc::channel();
         let wanted = sandbox.clone();
         let mut stack = Stack::new()?;
         let kept = firewall.clone();
@@ -98,6 +103,7 @@ impl Sandbox {
             .stack_size(STACK_LEN)
             .spawn(move || {
                 let confined = confine(&wanted, &moved);
+                drop(builder);
                 let end = confined.as_ref().ok().map(|(init, _)| init.end());
                 let _ = tell.send(confined);
                 orders.into_iter().for_each(|work| work(&mut stack));
@@ -106,7 +112,12 @@ impl Sandbox {
                 }
                 drop(kept);
             })?;
-        let (init, traces) = built.recv().map_err(io::Error::other)??;
+        let (init, traces) = loop {
+            match built.recv_timeout(POLL_INTERVAL) {
+                Err(mpsc::RecvTimeoutError::Timeout) => check()?,
+                result => break result.map_err(io::Error::other)??,
+            }
+        };
         Ok(Sandbox {
             sandbox: sandbox.clone(),
             tenant: occupant.tenant,

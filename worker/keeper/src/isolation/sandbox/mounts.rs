@@ -16,14 +16,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::fs::Mode;
+use rustix::fs::{Mode, StatxAttributes};
 
 use super::{
     Occupant, Tenant, checked, container, devices, during,
     overlay::{self, Overlay},
     volumes::Volume,
 };
-use crate::{isolation::cgroup::ShownCgroup, protocol};
+use crate::{
+    isolation::cgroup::ShownCgroup,
+    protocol,
+    system::lookups::{self, Lookups},
+};
 
 /// The folders that are private in each sandbox. With a read-only root they are empty, and share one tmpfs.
 pub const TEMPORARY: [&str; 3] = ["/tmp", "/var/tmp", SHM];
@@ -75,11 +79,11 @@ pub fn mount_points(sandbox: &protocol::Sandbox) -> Vec<(PathBuf, bool)> {
         .into_iter()
         .chain(TEMPORARY)
         .map(|path| (path.into(), true));
-    let shared = sandbox
-        .readable
-        .iter()
-        .chain(&sandbox.writable)
-        .map(|path| (path.into(), Path::new(path).is_dir()));
+    let hung = Lookups::default().hung(sandbox.shared_paths(), lookups::STARTUP_TIMEOUT);
+    let shared = sandbox.shared_paths().map(|path| {
+        let is_folder = hung.contains(&path) || lookups::is_directory(path.as_ref());
+        (path.into(), is_folder)
+    });
     own.chain(shared).collect()
 }
 
@@ -108,9 +112,10 @@ pub(super) fn arrange(
     for (path, layer) in of_machine {
         match layer {
             Layer::Tree(tree) => {
+                replace_original(&tree, &path)?;
                 attach(&tree, &path).map_err(during(format!("mount `{}`", path.display())))?
             }
-            Layer::Cover if path.is_dir() => {
+            Layer::Cover if lookups::is_directory(&path) => {
                 mount(c"tmpfs", &path, libc::MS_NOSUID, c"mode=711,size=4k")?
             }
             Layer::Cover => {}
@@ -122,6 +127,33 @@ pub(super) fn arrange(
         .iter()
         .try_for_each(|volume| volume.attach(&needed, user))?;
     Ok(temporary)
+}
+
+/// Replaces the mount that a copy is about to cover by an empty one, if it is the copy's original. Mounting on a directory takes
+/// its lock, which any process holds while it hangs in a lookup there.
+///
+/// The empty mount takes the machine's unmounts, which would otherwise remove the copy.
+fn replace_original(tree: &File, path: &Path) -> io::Result<()> {
+    let device_of_mount = || {
+        let status = lookups::status_of_path(path).ok()?;
+        let is_mount = status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT);
+        is_mount.then(|| lookups::device(&status))
+    };
+    let Some(device) = device_of_mount() else {
+        return Ok(());
+    };
+    let is_original = device == lookups::device(&lookups::status_of_file(tree)?);
+    if !is_original || !lookups::is_open_directory(tree)? {
+        return Ok(());
+    }
+
+    let target = text(path)?;
+    // SAFETY: a null-terminated string.
+    let unmount = || unsafe { libc::umount2(target.as_ptr(), libc::MNT_DETACH) == 0 };
+    // Mounts may be stacked. In a user namespace, the kernel refuses to remove the machine's.
+    while device_of_mount().is_some() && unmount() {}
+
+    mount(c"tmpfs", path, libc::MS_NOSUID, c"mode=711,size=4k")
 }
 
 /// Keeps the calling thread's mounts from reaching the machine. The machine's automounts still arrive.
@@ -463,9 +495,9 @@ fn set_attributes(tree: &File, change: [u64; 4]) -> io::Result<()> {
 
 /// Mounts a copy. The mount point is made if it lies below one of the sandbox's own empty folders.
 pub(super) fn attach(tree: &File, path: &Path) -> io::Result<()> {
-    if !path.exists() {
+    if lookups::status_of_path(path).is_err() {
         let make = |folder: &Path| DirBuilder::new().recursive(true).mode(0o711).create(folder);
-        if tree.metadata()?.is_dir() {
+        if lookups::is_open_directory(tree)? {
             make(path)?;
         } else {
             path.parent().map_or(Ok(()), make)?;

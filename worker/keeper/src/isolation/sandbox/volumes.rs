@@ -21,7 +21,7 @@ use rustix::{
 };
 
 use super::{checked, during, mounts};
-use crate::protocol;
+use crate::{protocol, system::lookups};
 
 const RESERVED: [&str; 3] = ["/proc", "/sys", "/dev"];
 /// The kernel gives up on a `..` in a link when anything on the machine is renamed or mounted meanwhile.
@@ -93,7 +93,7 @@ impl<'a> Volume<'a> {
             let Some(tree) = &self.tree else {
                 return make_private_directory(self.target, user);
             };
-            let place = mount_point(self.target, tree.metadata()?.is_dir(), user)?;
+            let place = mount_point(self.target, lookups::is_open_directory(tree)?, user)?;
             if let Some(hidden) = needed
                 .iter()
                 .find(|path| path.starts_with(&place) && **path != place)

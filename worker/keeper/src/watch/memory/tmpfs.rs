@@ -1,12 +1,15 @@
 //! A task's files in memory, where no cgroup counts them: all in its sandbox's own tmpfs, and those on any other that it has
 //! open for writing. Nothing tells whose a closed file on a shared tmpfs is.
 
-use std::{collections::HashMap, fs, io, os::unix::fs::MetadataExt, path::Path};
+use std::{cell::LazyCell, collections::HashMap, fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use rustix::fs::{FsWord, makedev, statfs};
 
 use super::sizes::{self, Resident};
-use crate::{system::process_tree::Stat, table::Watched};
+use crate::{
+    system::{lookups, process_tree::Stat},
+    table::Watched,
+};
 
 const TMPFS: FsWord = 0x0102_1994;
 /// Only files in these places are examined, because `stat` can block for ever on a network file system.
@@ -53,6 +56,8 @@ pub(super) fn unmapped_kib(task: &Watched, members: &[(i32, Stat)]) -> u64 {
 
 /// The files of a tmpfs that a process has open for writing, with their sizes in KiB.
 fn written_files(descriptors: &str) -> io::Result<Vec<(FileId, u64)>> {
+    let other_devices =
+        LazyCell::new(|| other_devices(&Path::new(descriptors).with_file_name("mountinfo")));
     let mut files = Vec::new();
     for entry in fs::read_dir(descriptors)?.flatten().take(MAX_DESCRIPTORS) {
         let link = entry.path();
@@ -63,21 +68,43 @@ fn written_files(descriptors: &str) -> io::Result<Vec<(FileId, u64)>> {
 
         let target = target.to_string_lossy();
         if PLACES.iter().any(|place| target.starts_with(place)) {
-            files.extend(written_file(&link));
+            files.extend(written_file(&link, |device| {
+                other_devices.contains(&device)
+            }));
         }
     }
     Ok(files)
 }
 
-fn written_file(link: &Path) -> Option<(FileId, u64)> {
+/// The devices of the mounts that are no tmpfs, from lines such as `ID PARENT MAJOR:MINOR ... - TYPE SOURCE OPTIONS`.
+fn other_devices(mountinfo: &Path) -> Vec<u64> {
+    let device = |line: &str| {
+        let (major, minor) = line.split(' ').nth(2)?.split_once(':')?;
+        Some(makedev(major.parse().ok()?, minor.parse().ok()?))
+    };
+
+    let mounts = fs::read(mountinfo).unwrap_or_default();
+    String::from_utf8_lossy(&mounts)
+        .lines()
+        .filter(|line| !line.contains(" - tmpfs "))
+        .filter_map(device)
+        .collect()
+}
+
+fn written_file(link: &Path, is_other_device: impl Fn(u64) -> bool) -> Option<(FileId, u64)> {
     // The mode of the link is that in which the file was opened.
     let is_written = fs::symlink_metadata(link).ok()?.mode() & 0o200 != 0;
-    if !is_written || statfs(link).ok()?.f_type != TMPFS {
+    if !is_written {
         return None;
     }
 
-    let file = fs::metadata(link).ok()?;
-    Some(((file.dev(), file.ino()), file.blocks() / 2))
+    // A share may be mounted in one of the places, and `statfs` would wait for it.
+    let file = lookups::status_of_path(link).ok()?;
+    let device = lookups::device(&file);
+    if is_other_device(device) || statfs(link).ok()?.f_type != TMPFS {
+        return None;
+    }
+    Some(((device, file.stx_ino), file.stx_blocks / 2))
 }
 
 /// A process's share of the pages of the counted files, from its `smaps`.

@@ -17,7 +17,7 @@ use crate::{
     isolation::sandbox::firewall::BlockedUsers,
     protocol::SavedSandbox,
     start::spawn::Stack,
-    system::signals,
+    system::{lookups::Lookups, signals},
     upgrade::{Inherited, InheritedDescriptors},
 };
 
@@ -40,7 +40,12 @@ impl Sandbox {
     }
 
     /// The sandbox of this init. Its tasks go on even if it can't be entered.
-    pub fn restore(pid: i32, saved: SavedSandbox, files: &Inherited) -> io::Result<Sandbox> {
+    pub fn restore(
+        pid: i32,
+        saved: SavedSandbox,
+        files: &Inherited,
+        lookups: &Lookups,
+    ) -> io::Result<Sandbox> {
         let sandbox = saved.sandbox.unwrap_or_default();
         let tenant = if saved.of_server {
             Tenant::Server
@@ -61,7 +66,7 @@ impl Sandbox {
 
         let (work, orders) = mpsc::channel::<Work>();
         let (tell, told) = mpsc::sync_channel(1);
-        let wanted = sandbox.clone();
+        let wanted = sandbox.without_hung_paths(lookups);
         let kept = firewall.clone();
         let mut stack = Stack::new()?;
         let pidfd = Arc::clone(&init.pidfd);
