@@ -13,8 +13,8 @@
 //!
 //! A file that is hard-linked to the cache or to a fork server stays root's; the task can only read it.
 //!
-//! The task's group is always its private ID. Under an [account](super::accounts), the account's other processes therefore
-//! can't reach the directory, and neither can the members of its groups.
+//! The attempt's directory always has the task's private ID as its group. Under an [account](crate::unix_users::accounts),
+//! the account's other processes therefore can't reach the directory, and neither can the members of its groups.
 
 use std::{
     fs::{self, Permissions},
@@ -31,23 +31,21 @@ pub use worker_keeper::Rights;
 use worker_keeper::{TaskIds, protocol};
 
 use crate::{
-    attempt::{
-        cleanup::{HOME, SCRIPT, WORK},
-        task_proxy,
-    },
     config::Config,
     isolation::{
-        accounts::UnixAccount,
+        socket,
         users::{HOMES, homes},
     },
+    layout::{HOME, SCRIPT, SERVERS, WORK},
+    unix_users::accounts::UnixAccount,
 };
 
 /// The folders of the state directory, with their modes. Everything else is closed to other users.
 const FOLDERS: [(&str, u32); 5] = [
     ("tasks", 0o711),
-    ("servers", 0o711),
+    (SERVERS, 0o711),
     (HOMES, 0o711),
-    (task_proxy::FOLDER, 0o755),
+    (socket::FOLDER, 0o755),
     ("cache", 0o700),
 ];
 
@@ -77,12 +75,6 @@ pub fn open_ways(config: &Config) -> io::Result<()> {
         set(&config.scratch, 0o711)?;
     }
     Ok(())
-}
-
-/// The nearest ancestor of a path that other users can't traverse.
-pub fn closed_above(place: &Path) -> Option<&Path> {
-    let is_open = |folder: &Path| fs::metadata(folder).is_ok_and(|found| found.mode() & 0o001 != 0);
-    place.ancestors().skip(1).find(|folder| !is_open(folder))
 }
 
 impl TaskUser {
@@ -136,6 +128,14 @@ impl TaskUser {
             .map_or(self.user, |account| account.user)
     }
 
+    /// The group of the task's files. Under an account it is never the private ID: `cp -a` and `mv` would carry that into
+    /// the account's home, and a later task of another owner gets the same ID.
+    fn file_group(&self) -> u32 {
+        self.account
+            .as_ref()
+            .map_or(self.user, |account| account.group)
+    }
+
     /// The variables that describe the task's user; the agent's own values would be wrong.
     pub fn environment(&self) -> Vec<Bytes> {
         let home = self.home.display();
@@ -158,14 +158,15 @@ impl TaskUser {
     pub fn pass_on(&self, directory: &Path) -> io::Result<()> {
         lchown(directory, None, Some(self.user))?;
         let owner = self.file_owner();
+        let group = self.file_group();
         [WORK, HOME]
             .iter()
-            .try_for_each(|name| lchown(directory.join(name), Some(owner), Some(self.user)))
+            .try_for_each(|name| lchown(directory.join(name), Some(owner), Some(group)))
     }
 
     /// Gives the task its directory, and its scratch directory if it has one. Call it before the task starts.
     pub fn hand_over(&self, directory: &Path, scratch: Option<&Path>) -> io::Result<()> {
-        let give = |folder: &Path| give_to(folder, self.file_owner(), self.user);
+        let give = |folder: &Path| give_to(folder, self.file_owner(), self.file_group());
 
         match fs::create_dir(&self.home) {
             Ok(()) => give(&self.home)?,
@@ -176,7 +177,7 @@ impl TaskUser {
         give(&directory.join(WORK))?;
         let script = directory.join(SCRIPT);
         if script.exists() {
-            show(&script, self.user)?;
+            show(&script, self.file_group())?;
         }
         // This comes last, because it opens the directory to the task.
         lchown(directory, None, Some(self.user))?;
@@ -394,7 +395,7 @@ mod tests {
         let task_user = TaskUser::of_account(Arc::new(account), USER, &directory);
         task_user.hand_over(&directory, None).unwrap();
         assert_eq!(owner(&directory), (0, USER, 0o710));
-        assert_eq!(owner(&directory.join(WORK)), (PERSON, USER, 0o700));
+        assert_eq!(owner(&directory.join(WORK)), (PERSON, LAB, 0o700));
 
         let can_read = |ids: &TaskIds, path: &Path| {
             let _rights = Rights::of_task(ids).unwrap();
