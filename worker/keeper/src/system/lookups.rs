@@ -7,13 +7,13 @@
 use std::{
     collections::HashMap,
     ffi::CString,
-    io,
+    fs, io,
     os::{
         fd::{AsFd, OwnedFd},
         unix::ffi::OsStrExt,
     },
     path::Path,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -88,6 +88,7 @@ impl Lookups {
         for (path, lookup) in begun {
             let time_left = timeout.saturating_sub(lookup.began.elapsed());
             if !lookup.ends_within(time_left) {
+                lookup.hung_on.get_or_init(|| mounts_above(path));
                 hung.push(path);
             }
         }
@@ -98,6 +99,12 @@ impl Lookups {
         let mut under_way = self.0.lock().expect("a panic ends the process");
         under_way.retain(|_, lookup| !lookup.ends_within(Duration::ZERO));
 
+        // A lookup goes on waiting for a share that the operator has detached and mounted anew.
+        let hung_on = under_way.get(path).and_then(|lookup| lookup.hung_on.get());
+        if hung_on.is_some_and(|mounts| *mounts != mounts_above(path)) {
+            under_way.remove(path);
+        }
+
         if !under_way.contains_key(path) {
             let lookup = Lookup::begin(path.as_ref())?;
             under_way.insert(path.to_owned(), Arc::new(lookup));
@@ -106,10 +113,27 @@ impl Lookups {
     }
 }
 
+/// The lines of the mount table for the mounts on the way to a path.
+fn mounts_above(path: &str) -> String {
+    let escaped = path.replace(' ', r"\040");
+    let is_above = |line: &&str| {
+        let mount_point = line.split(' ').nth(4);
+        mount_point.is_some_and(|mount_point| Path::new(&escaped).starts_with(mount_point))
+    };
+
+    let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    String::from_utf8_lossy(&table)
+        .lines()
+        .filter(is_above)
+        .collect()
+}
+
 /// A process that looks a path up and exits. Dropping this kills it.
 pub(crate) struct Lookup {
     pidfd: OwnedFd,
     began: Instant,
+    /// The [`mounts_above`] the path when it was first found to hang.
+    hung_on: OnceLock<String>,
 }
 
 impl Lookup {
@@ -137,8 +161,11 @@ impl Lookup {
 
         // The keeper's reaper may have reaped the process by now.
         let pidfd = pidfd_open(Pid::from_raw(pid.max(0))?, PidfdFlags::empty()).ok()?;
-        let began = Instant::now();
-        Some(Lookup { pidfd, began })
+        Some(Lookup {
+            pidfd,
+            began: Instant::now(),
+            hung_on: OnceLock::new(),
+        })
     }
 
     pub fn ends_within(&self, timeout: Duration) -> bool {

@@ -5,6 +5,7 @@ use std::{
     fs::{self, Permissions},
     ops::Range,
     os::unix::fs::PermissionsExt,
+    process::Command,
 };
 
 use tempfile::TempDir;
@@ -228,6 +229,22 @@ fn a_path_inside_a_hung_share_is_awaited_only_by_the_tasks_that_name_it() {
     site.share.resume();
     assert_eq!(site.keeper.exited(key(4)).exit_code, 0);
     site.check(site.sharing("/inner", 6, user, "touch $SHARE/later"), 0);
+}
+
+#[test]
+fn a_share_that_is_mounted_anew_is_used_while_the_old_one_still_hangs() {
+    let Some(mut site) = Site::start() else {
+        return;
+    };
+    site.share.hang();
+    site.check(site.sharing("/inner", 1, USER + 5, "true"), 0);
+
+    let mut detach = Command::new("umount");
+    detach.args(["--lazy", "--no-canonicalize", &site.path("")]);
+    assert!(detach.status().unwrap().success());
+    let _new = Share::mount(site.share.path()).unwrap();
+
+    site.check(site.sharing("/inner", 2, USER + 5, "touch $SHARE/file"), 0);
 }
 
 #[test]
