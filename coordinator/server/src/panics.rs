@@ -7,6 +7,7 @@ use std::{
     panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind},
 };
 
+use millgrid_config::log;
 use scheduler::Panic;
 use tracing::error;
 
@@ -27,8 +28,9 @@ pub fn set_hook() {
         }
 
         error!(%panic, backtrace = %Backtrace::capture(), "bug");
-        eprintln!("millgrid-coordinator: bug: {panic}");
+        log::print(format_args!("millgrid-coordinator: bug: {panic}"));
         if !is_catching {
+            log::flush();
             std::process::abort();
         }
     }));
@@ -53,6 +55,7 @@ pub fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
         Ok(panic) => *panic,
         Err(_) => {
             error!("aborting because of the last bug in this log");
+            log::flush();
             std::process::abort()
         }
     })

@@ -63,6 +63,7 @@ pub fn main() -> ! {
             } => report(&restore::recover(&config, ignore_newer_backup).await),
         }
     });
+    log::flush();
     // Remaining tasks are not awaited: one of them may be stuck on the disk.
     std::process::exit(exit.code());
 }
@@ -76,6 +77,7 @@ fn runtime(name: &str, threads: usize) -> Runtime {
         .build()
         .unwrap_or_else(|error| {
             error!(%error, "can't start");
+            log::flush();
             std::process::exit(Exit::Failed.code())
         })
 }
@@ -88,7 +90,7 @@ fn report(begun: &Result<RestoreSummary, RestoreError>) -> Exit {
             Exit::Stopped
         }
         Err(not_begun) => {
-            eprintln!("millgrid-coordinator: {not_begun}");
+            log::print(format_args!("millgrid-coordinator: {not_begun}"));
             not_begun.exit()
         }
     }

@@ -60,7 +60,12 @@ enum Command {
 
 /// Runs the program.
 pub fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let code = run_command(Arguments::parse());
+    log::flush();
+    code
+}
+
+fn run_command(arguments: Arguments) -> ExitCode {
     if arguments.flags.container
         && let Err(error) = environment::hide()
     {
@@ -96,7 +101,7 @@ pub fn main() -> ExitCode {
 }
 
 fn refuse(problem: check::Problem) -> ExitCode {
-    eprintln!("millgrid-worker: {problem}");
+    log::print(format_args!("millgrid-worker: {problem}"));
     ExitCode::from(EXIT_CONFIG)
 }
 

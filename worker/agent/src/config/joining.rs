@@ -182,7 +182,9 @@ fn come_in(credentials: &JoinCredentials, key: &str) -> Result<String, Problem> 
                     Error::Unreachable { .. } | Error::Unavailable { .. } | Error::TimedOut { .. },
                 )),
             ) => {
-                eprintln!("millgrid-worker: no certificate yet: {error}; retrying");
+                millgrid_config::log::print(format_args!(
+                    "millgrid-worker: no certificate yet: {error}; retrying"
+                ));
                 std::thread::sleep(RETRY_DELAY);
             }
             Err(error) => return Err(refused(error.to_string())),

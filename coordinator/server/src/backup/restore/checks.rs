@@ -96,11 +96,11 @@ impl<'a> Predecessor<'a> {
         };
         let end = Instant::now() + silence;
         watched.check().await?;
-        eprintln!(
+        millgrid_config::log::print(format_args!(
             "waiting {} s to make sure that cluster {} is down ...",
             silence.as_secs(),
             claim.cluster_id
-        );
+        ));
         while Instant::now() < end {
             sleep(silence / LIVENESS_CHECKS).await;
             watched.check().await?;
