@@ -7,6 +7,8 @@
 //! *Invariant*: paths given to this module contain no legitimate symbolic links: the configured directories are
 //! resolved once, when the configuration is read.
 
+pub mod shares;
+
 use std::{
     fs::{self, File, Permissions},
     io::{self, Read, Write},

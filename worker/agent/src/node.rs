@@ -131,9 +131,14 @@ pub fn warn_of_checkpoint(directory: &Path, path: &str, user: &TaskIds) -> io::R
     let Some(start) = StartTime::of(directory) else {
         return Ok(());
     };
+    // A link may lead to a share that hangs.
+    let checkpoint = directory.join(WORK).join(path);
+    if files::shares::has_link(&checkpoint) {
+        return Ok(());
+    }
     let has_written = {
         let _rights = Rights::of_task(user)?;
-        let entries = WalkDir::new(directory.join(WORK).join(path))
+        let entries = WalkDir::new(checkpoint)
             .follow_root_links(false)
             .into_iter();
         let mut found = entries

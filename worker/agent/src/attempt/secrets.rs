@@ -92,7 +92,7 @@ impl SecretSources {
             retryable,
         };
         let value = match Source::parse(source) {
-            Some(Source::File(name)) => self.read(name).map_err(|why| (why, false)),
+            Some(Source::File(name)) => self.read(name).await.map_err(|why| (why, false)),
             Some(Source::Parameter(name)) => {
                 let is_outage = |(why, passes): &(String, bool)| {
                     passes.then(|| format!("the secret `{source}`: {why}"))
@@ -109,9 +109,11 @@ impl SecretSources {
             .map_err(problem)
     }
 
-    fn read(&self, name: &str) -> Result<String, String> {
+    async fn read(&self, name: &str) -> Result<String, String> {
         let path = self.directory.join(name);
-        let read = files::read_named(&path).and_then(files::text);
+        let file = path.clone();
+        let read = files::shares::detached(path.clone(), move || files::read_named(&file));
+        let read = read.await.flatten().and_then(files::text);
         // Editors and `echo` add a final newline that is no part of the value.
         let value = read.map(|text| text.strip_suffix('\n').map(str::to_owned).unwrap_or(text));
         value.map_err(|error| format!("can't read `{}` on this worker: {error}", path.display()))

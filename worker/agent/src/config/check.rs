@@ -476,7 +476,7 @@ pub(super) fn make(key: &'static str, path: PathBuf) -> Result<PathBuf, Problem>
 
 /// Paths of the machine that are mounted into sandboxes, by their own names.
 fn shared_paths(key: &'static str, written: &Option<Vec<String>>) -> Result<Vec<PathBuf>, Problem> {
-    let check = |path: &String| match std::fs::canonicalize(path) {
+    let check = |path: &String| match files::shares::resolve(path.as_ref()) {
         _ if !path.starts_with('/') => Err(format!("`{path}` is not an absolute path")),
         Ok(found)
             if found == Path::new("/")

@@ -16,8 +16,9 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use tokio::{io::AsyncReadExt, time::timeout};
 use worker_keeper::protocol::Sandbox;
 
-use super::{ImageError, blocking, registry::Registry};
+use super::{ImageError, registry::Registry};
 use crate::{
+    files::shares,
     isolation::{sandbox::shows, task_user::Rights},
     stage::{Stage, StageFailure},
 };
@@ -84,11 +85,11 @@ impl Source<'_> {
                 let path = PathBuf::from(folder).join(path);
                 let user = *user;
                 let sandbox = sandbox.cloned();
-                let file = blocking(move || {
+                let file = shares::detached(path.clone(), move || {
                     open_as(user, sandbox.as_ref(), &path)
                         .map_err(|error| ImageError::Layout { name, error })
                 });
-                Ok(Body::File(file.await?.into()))
+                Ok(Body::File(file.await??.into()))
             }
         }
     }

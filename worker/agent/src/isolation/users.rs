@@ -12,14 +12,12 @@ pub mod homes;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use rustix::process::{Uid, getpriority_user};
 use serde::{Deserialize, Serialize};
-use walkdir::WalkDir;
 
 use crate::{
     config::Config,
@@ -231,16 +229,11 @@ impl Users {
                 .iter()
                 .map(|place| (place.clone(), usize::MAX)),
         ) {
-            let entries = WalkDir::new(place).max_depth(depth).same_file_system(true);
             // An entry that root can't read was deleted, or is on a user's private mount.
-            for facts in entries
-                .into_iter()
-                .flatten()
-                .filter_map(|entry| entry.metadata().ok())
-            {
-                note(facts.uid());
-                note(facts.gid());
-            }
+            files::shares::walk_file_system(&place, depth, |status| {
+                note(status.stx_uid);
+                note(status.stx_gid);
+            });
         }
         SHARED
             .iter()

@@ -250,7 +250,7 @@ async fn select_files(
     staged: StagedFiles,
     node_start: Option<StartTime>,
 ) -> Result<Selection, StageFailure> {
-    let walk = tokio::task::spawn_blocking(move || {
+    let walk = crate::files::shares::detached(directory.clone(), move || {
         let _rights = rights_of(&user)?;
         let mut selected = select::select(&directory, &outputs)?;
         let unwritten_count = staged.leave_out_project(&directory, &outputs, &mut selected)?;

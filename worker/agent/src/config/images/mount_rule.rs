@@ -41,7 +41,7 @@ impl MountRule {
         {
             return Err("needs an absolute path of up to 250 bytes, without `..`");
         }
-        let directory = path.canonicalize().ok().filter(|found| found.is_dir());
+        let directory = crate::files::shares::resolve_directory(path);
         let directory = directory.ok_or("doesn't name a directory; create or mount it first")?;
         if directory.parent().is_none() || directory.starts_with("/proc") {
             return Err(

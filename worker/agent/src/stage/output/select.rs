@@ -39,10 +39,12 @@ pub(in crate::stage) struct Selected {
 
 /// Whether it is clear without a walk that there are no outputs, and that this is fine.
 pub(in crate::stage) fn leaves_nothing(directory: &Path, outputs: &[ResolvedOutput]) -> bool {
+    // The agent's main thread calls this, and a link may lead to a share that hangs.
+    let is_absent = |path: &Path| !crate::files::shares::has_link(path) && !path.exists();
     let nothing = |output: &ResolvedOutput| {
         let folder = outputs::folder(&output.glob);
         output.optional
-            && folder.is_some_and(|folder| !folder.is_empty() && !directory.join(folder).exists())
+            && folder.is_some_and(|folder| !folder.is_empty() && is_absent(&directory.join(folder)))
     };
     outputs.iter().all(nothing)
 }
