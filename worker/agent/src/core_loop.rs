@@ -25,6 +25,7 @@ mod stalls;
 mod startup;
 mod streaming;
 mod superseded;
+mod unkillable;
 mod work;
 
 use std::{

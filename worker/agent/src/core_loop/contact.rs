@@ -134,6 +134,7 @@ impl Agent {
             from_keeper::Message::Started(started) => self.handle_started(started),
             from_keeper::Message::Exited(exited) => self.handle_exited(exited),
             from_keeper::Message::Expired(_) => self.step(Input::Expired),
+            from_keeper::Message::Unkillable(report) => self.handle_unkillable(&report),
             from_keeper::Message::Fed(fed) => self.fed(&fed),
             // An upgrade has a connection of its own.
             from_keeper::Message::NotUpgraded(_) => {}
