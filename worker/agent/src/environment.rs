@@ -9,6 +9,7 @@ mod activation;
 mod build;
 mod bytecode;
 mod definition;
+mod diagnosis;
 mod editable;
 mod reads;
 mod recipe;
@@ -31,6 +32,7 @@ use worker_keeper::protocol::Sandbox;
 pub use self::{build::BuildStep, recipe::wanted, store::Environment};
 use self::{
     build::{Build, BuildError, Built},
+    diagnosis::Diagnosis,
     recipe::Kind,
     store::{Contents, Store},
 };
@@ -48,7 +50,7 @@ use crate::{
 
 /// A failed build is reported for this long to the other tasks of its job, instead of being repeated.
 const JOB_FAILURE: Duration = Duration::from_secs(600);
-/// The same for other jobs, which may have been submitted after the cause was removed.
+/// The same for other jobs, which may have been submitted after the cause was removed, and for network errors.
 const OTHER_FAILURE: Duration = Duration::from_secs(15);
 /// The requests whose results are remembered. Beyond this, those that no task waits for are forgotten.
 const MAX_REQUESTS: usize = 256;
@@ -138,6 +140,7 @@ enum LastResult {
         revision: (u64, u32),
         attempt: u32,
         at: Instant,
+        diagnosis: Diagnosis,
         summary: String,
         output: Vec<u8>,
     },
@@ -203,17 +206,18 @@ impl Environments {
                 revision,
                 attempt,
                 at,
+                diagnosis,
                 summary,
                 output,
             } if key.attempt <= *attempt
                 && at.elapsed()
-                    < if *revision == request.revision() {
+                    < if *revision == request.revision() && *diagnosis != Diagnosis::Network {
                         JOB_FAILURE
                     } else {
                         OTHER_FAILURE
                     } =>
             {
-                return Err(failed(&request, summary, output));
+                return Err(failed(&request, *diagnosis, summary, output));
             }
             LastResult::None | LastResult::Failed { .. } => None,
         };
@@ -223,11 +227,13 @@ impl Environments {
                 Ok(environment) => environment,
                 Err(BuildError::Worker(failure)) => return Err(failure),
                 Err(BuildError::Job { summary, output }) => {
-                    let failure = failed(&request, &summary, &output);
+                    let diagnosis = Diagnosis::of(&output);
+                    let failure = failed(&request, diagnosis, &summary, &output);
                     *last = LastResult::Failed {
                         revision: request.revision(),
                         attempt: key.attempt,
                         at: Instant::now(),
+                        diagnosis,
                         summary,
                         output,
                     };
@@ -319,7 +325,19 @@ impl Environments {
     }
 }
 
-fn failed(request: &Request<'_>, summary: &str, output: &[u8]) -> AttemptError {
+fn failed(
+    request: &Request<'_>,
+    diagnosis: Diagnosis,
+    summary: &str,
+    output: &[u8],
+) -> AttemptError {
+    // The grid recognizes a failed build by its log, so there must be one.
+    let line = format!("{summary}\n");
+    let output = if output.is_empty() {
+        line.as_bytes()
+    } else {
+        output
+    };
     if let Err(error) = files::write(&request.paths.directory.join(STDERR), output, 0o600) {
         tracing::warn!(attempt = %request.task.key, "can't keep the output of a failed build: {error}");
     }
@@ -333,7 +351,7 @@ fn failed(request: &Request<'_>, summary: &str, output: &[u8]) -> AttemptError {
     AttemptError {
         cause: Cause::StageIn,
         detail,
-        retryable: false,
+        retryable: diagnosis != Diagnosis::NoSolution,
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     io::{self, Read, Seek, SeekFrom},
     os::unix::fs::{PermissionsExt, lchown},
     path::{Path, PathBuf},
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use worker_keeper::{protocol::Spawn, remove_tree};
 
 use super::{
     Environments, Request, activation, blocking, definition,
+    diagnosis::Diagnosis,
     editable::{self, LocalPackages},
     reads::{self, Reads, Watch},
     recipe::{Command, Kind, PIXI_FOLDER, Recipe},
@@ -52,6 +53,8 @@ const OUTPUT_BYTES: u64 = 32 << 10;
 /// The attempt from which a missing tool ends a task. If no worker has it, the user learns that in seconds, and not after the
 /// minutes of back-off that all retries of a worker's fault take.
 const MAX_ATTEMPTS_WITHOUT_TOOL: u32 = 4;
+/// The pauses before the repeats of a command that reports a network error. The tools also repeat each request themselves.
+const NETWORK_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
 
 /// A process of a build, which the agent's loop hands to the keeper. It is stopped when the receiver of `done` is dropped.
 #[derive(Debug)]
@@ -69,7 +72,8 @@ pub struct BuildStep {
 pub(super) enum BuildError {
     /// The fault is not in the job's files, and another attempt may succeed.
     Worker(AttemptError),
-    /// The installer has failed, and would fail again. Viewers read the summary and the history keeps it, so it never
+    /// The installer has failed, and the grid decides whose fault that is.
+    /// Viewers read the summary and the history keeps it, so it never
     /// quotes the output, which may hold secrets.
     Job { summary: String, output: Vec<u8> },
 }
@@ -323,7 +327,7 @@ impl<'a> Build<'a> {
     ) -> Result<bool, BuildError> {
         for command in commands {
             let exit = self
-                .step(
+                .step_with_repeats(
                     program.unwrap_or(Path::new(&command[0])),
                     &command[1..],
                     launch,
@@ -365,6 +369,31 @@ impl<'a> Build<'a> {
             });
         }
         Ok(true)
+    }
+
+    /// Runs a step, and repeats it while it fails with a network error.
+    async fn step_with_repeats(
+        &self,
+        program: &Path,
+        arguments: &[String],
+        launch: &Launch,
+    ) -> Result<Exit, AttemptError> {
+        let stderr = self.draft.folder.join(STDERR);
+        for pause in NETWORK_PAUSES {
+            let exit = self.step(program, arguments, launch).await?;
+            let has_failed = exit.end == End::ExitCode && exit.exit_code != 0;
+            if !has_failed
+                || Diagnosis::of(&tail(&stderr).unwrap_or_default()) != Diagnosis::Network
+            {
+                return Ok(exit);
+            }
+
+            tracing::warn!(attempt = %self.request.task.key, "repeating a build after a network error");
+            // The next failure is diagnosed by its own output.
+            let _ = fs::remove_file(&stderr);
+            tokio::time::sleep(pause).await;
+        }
+        self.step(program, arguments, launch).await
     }
 
     /// The task's variables, secrets included, between defaults that they may override and settings that they may not.
@@ -498,13 +527,15 @@ impl<'a> Build<'a> {
     async fn copy_tool(&self, tool: &str) -> Result<Option<PathBuf>, AttemptError> {
         let path = env::var_os("PATH").unwrap_or_default();
         let beside = env::current_exe().map(|own| own.with_file_name(tool));
-        let found = env::split_paths(&path)
+        let candidates: Vec<PathBuf> = env::split_paths(&path)
             .map(|folder| folder.join(tool))
             .chain(beside)
-            .find(|file| file.is_file());
-        let Some(found) = found else { return Ok(None) };
+            .collect();
         let copy = self.draft.folder.join(tool);
-        let copied = blocking(move || {
+        let copied = files::shares::detached(tool.into(), move || {
+            let Some(found) = candidates.iter().find(|file| file.is_file()) else {
+                return Ok(None);
+            };
             let mut file = files::create(&copy, 0o700)?;
             io::copy(&mut File::open(found)?, &mut file)?;
             file.set_permissions(Permissions::from_mode(0o555))
@@ -512,6 +543,7 @@ impl<'a> Build<'a> {
         });
         copied
             .await
+            .flatten()
             .map_err(|error| system(&format!("copy {tool}"), &error))
     }
 }
