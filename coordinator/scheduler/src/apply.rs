@@ -4,6 +4,7 @@
 mod access;
 mod admission;
 mod budgets;
+mod builds;
 mod cancel;
 mod deadlines;
 mod declared_pools;

@@ -28,6 +28,7 @@
 //!   Faults of workers' GPUs, and each attempt's use of its GPUs. Stall limits, the provenance of results, and dependencies
 //!   on any end but success. Exits that free a slot during the upload, and budget stops that no change of prices postpones.
 //! - **12**: workers that are paused for a job or unhealthy, descriptions that follow a restart, and cordons that outlast a session.
+//!   Retries of failed builds.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
@@ -178,6 +179,8 @@ pub enum Feature {
     TimelyBudgetStops,
     /// A worker on which a job keeps failing is paused for that job.
     FailureStreaks,
+    /// A failed build of an environment is retried until a second worker agrees.
+    BuildRetries,
     /// A worker reports what keeps it from working, and its pool replaces it.
     WorkerHealth,
     /// A resumed session takes its worker's current description.
@@ -251,6 +254,7 @@ impl Feature {
             | Self::TimelyBudgetStops
             | Self::GpuUsage => 11,
             Self::FailureStreaks
+            | Self::BuildRetries
             | Self::WorkerHealth
             | Self::CurrentDescriptions
             | Self::LastingCordons => 12,

@@ -13,6 +13,7 @@ use proto::{
 
 use super::{
     Transition,
+    builds::BuildVerdict,
     cancel::cut,
     ends::{Ending, requeue},
 };
@@ -257,6 +258,9 @@ impl Transition<'_> {
             job.started_ms.set_once(start_ms);
         }
 
+        let build = self.state.judge_build(key, &fact, ended.retryable);
+        let retryable = build.map_or(ended.retryable, |build| build != BuildVerdict::JobAtFault);
+
         let asked_cause = lease.kill.map(|kill| kill.cause);
         let killed = self.state.stop_cause(key, ended, asked_cause);
         if killed.is_none() && self.state.end_bears_on_health(key.job_id, &fact) {
@@ -267,7 +271,7 @@ impl Transition<'_> {
             key: *key,
             fact,
             killed,
-            retryable: ended.retryable,
+            retryable,
             manifest: manifest_to_publish(ended),
         });
         true

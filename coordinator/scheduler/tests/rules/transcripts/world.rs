@@ -223,6 +223,7 @@ impl World {
                     cpu_ms: run_ms / 2,
                     max_memory_kib: 2048,
                     stdout_bytes: 3,
+                    stderr_bytes: line.number("stderr").unwrap_or(0),
                     log_bundle: 1,
                     agent_restarted: line.flag("agent-restarted"),
                     manifest: line.get("outputs").map(manifest),
