@@ -179,6 +179,11 @@ impl World {
                 } else {
                     Ok(())
                 };
+                // Every other job fails in a build, which leaves a log. An attempt that is prepared ahead ignores that.
+                if let Err(failure) = result.clone() && task.key.job.is_multiple_of(2) {
+                    let logs = Exit { stderr_bytes: 1, ..Default::default() };
+                    self.tell_after(delay_us, worker, Input::BuildFailed { key: task.key, failure, logs });
+                }
                 let input = if result.is_ok() && task.job.spec.as_ref().is_some_and(|spec| spec.nodes > 0) {
                     let ready = NodeReady { address: format!("10.0.0.{}", worker % 250 + 1), port: 29_500 };
                     Input::NodeReady { key: task.key, ready }
