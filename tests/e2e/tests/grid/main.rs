@@ -92,6 +92,7 @@ mod stalls;
 mod store_suite;
 mod stored;
 mod stores;
+mod stuck_calls;
 mod submitting;
 mod sweeps;
 mod tenants;
