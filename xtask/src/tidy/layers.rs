@@ -153,7 +153,16 @@ const LAYERS: &[Layer] = &[
     Layer {
         package: "millgrid-config",
         members: &[],
-        others: ExternalCrates::Not(&OUTSIDE),
+        others: ExternalCrates::Only(&[
+            "clap",
+            "figment",
+            "serde",
+            "strsim",
+            "thiserror",
+            "toml",
+            "tracing",
+            "tracing-subscriber",
+        ]),
     },
     Layer {
         package: "log-format",
