@@ -24,6 +24,7 @@ mod stalls;
 mod startup;
 mod streaming;
 mod superseded;
+mod unkillable;
 mod work;
 
 use std::{

@@ -13,6 +13,7 @@ use proto::{
 
 use super::{
     Transition,
+    builds::BuildVerdict,
     cancel::cut,
     ends::{Ending, requeue},
 };
@@ -257,6 +258,9 @@ impl Transition<'_> {
             job.started_ms.set_once(start_ms);
         }
 
+        let build = self.state.judge_build(key, &fact, ended.retryable);
+        let retryable = build.map_or(ended.retryable, |build| build != BuildVerdict::JobAtFault);
+
         let asked_cause = lease.kill.map(|kill| kill.cause);
         let killed = self.state.stop_cause(key, ended, asked_cause);
         let mut streak_event = None;
@@ -269,7 +273,7 @@ impl Transition<'_> {
             key: *key,
             fact,
             killed,
-            retryable: ended.retryable,
+            retryable,
             manifest: manifest_to_publish(ended),
         });
         if let Some(event) = streak_event {
