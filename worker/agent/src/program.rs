@@ -8,15 +8,17 @@ use millgrid_config::log::{self, EnvFilter, LogFormat};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
-    config::{Config, check, container::InitSettings, keys::Keys},
+    config::{
+        Config, certificate, check,
+        container::InitSettings,
+        joining::{self, JoinCredentials},
+        keys::Keys,
+    },
     container::{environment, init},
     core_loop,
     machine::gpus::Inventory,
-    session::{
-        certificate,
-        joining::{self, JoinCredentials},
-    },
-    stage,
+    stage::store::memory,
+    state_dir,
 };
 
 /// The exit code for an invalid configuration.
@@ -114,6 +116,7 @@ fn run(config: Config, credentials: Option<JoinCredentials>) -> ExitCode {
     start_log(config.log);
     tracing::info!(config = %config.redacted(), "starts");
     certificate::look_at(&config.cert_pem);
+    state_dir::warn_of_noexec(&config.state_dir);
     if credentials.is_some() {
         joining::warn_of_labels(&config);
     }
@@ -124,7 +127,7 @@ fn run(config: Config, credentials: Option<JoinCredentials>) -> ExitCode {
 /// Runs the agent until a signal stops it, or it can't go on. `renewal` keeps the certificate fresh; it is started once the
 /// state directory is this agent's.
 fn serve(config: Config, renewal: impl Future<Output = ()> + Send + 'static) -> anyhow::Result<()> {
-    stage::memory::return_large_buffers();
+    memory::return_large_buffers();
     // One thread decides and carries the streams: on its way through it a short task never waits for a wake-up.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -10,12 +10,12 @@ use std::{
 
 use client::JoinToken;
 use proto::{sizes, v1::Capacity};
-use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::{
     config::{
         AccountNames, Config, MountRule, Parameters, SandboxMode, SandboxSettings, TaskUsers,
-        closed_above, container, downloads,
+        certificate::Certificate,
+        container, downloads, joining,
         keys::{Identity, Keys},
         log_group,
     },
@@ -25,7 +25,6 @@ use crate::{
         gpus::{self, Inventory},
         pythons,
     },
-    session::{certificate::Certificate, joining},
 };
 
 /// An error in a configuration.
@@ -255,7 +254,6 @@ fn check(written: Keys) -> Result<Config, Problem> {
 
     let state_dir = written.state_dir.ok_or(Problem::Missing("state_dir"))?;
     let state_dir = make("state_dir", state_dir)?;
-    check_executable(&state_dir)?;
     let scratch = written.scratch.unwrap_or_else(|| state_dir.join("scratch"));
     let scratch = make("scratch", scratch)?;
     let secrets_dir = written.secrets_dir.unwrap_or_else(|| SECRETS.into());
@@ -320,9 +318,11 @@ fn check(written: Keys) -> Result<Config, Problem> {
         s3_endpoint: written.s3_endpoint,
         s3_region: written.s3_region,
         s3_requester_pays: bucket_names(written.s3_requester_pays.unwrap_or_default())?,
-        task_log_group: log_group(written.task_log_group).map_err(|problem| Problem::Value {
-            key: "task_log_group",
-            problem,
+        task_log_group: log_group::check(written.task_log_group).map_err(|problem| {
+            Problem::Value {
+                key: "task_log_group",
+                problem,
+            }
         })?,
         s3_share_credentials: written.s3_share_credentials.unwrap_or(false),
         task_credentials: written.task_credentials.unwrap_or_default(),
@@ -527,24 +527,6 @@ fn task_accounts(entries: &[String], task_users: TaskUsers) -> Result<AccountNam
     AccountNames::read(entries).map_err(invalid)
 }
 
-/// Checks that programs can be started from the state directory, which holds the scripts, images and environments of tasks.
-fn check_executable(state_dir: &Path) -> Result<(), Problem> {
-    let is_noexec =
-        statvfs(state_dir).is_ok_and(|disk| disk.f_flag.contains(StatVfsMountFlags::NOEXEC));
-    if !is_noexec {
-        return Ok(());
-    }
-
-    let problem = format!(
-        "`{}` is mounted with `noexec`, so no script could run there; choose another directory, or remount it with `exec`",
-        state_dir.display()
-    );
-    Err(Problem::Value {
-        key: "state_dir",
-        problem,
-    })
-}
-
 /// Checks that tasks of other users can reach their directories.
 fn check_ways(state_dir: &Path, scratch: &Path) -> Result<(), Problem> {
     // Paths below the state directory are opened later; another place is the operator's.
@@ -553,7 +535,7 @@ fn check_ways(state_dir: &Path, scratch: &Path) -> Result<(), Problem> {
         .into_iter()
         .chain(apart)
     {
-        if let Some(closed) = closed_above(&place) {
+        if let Some(closed) = files::closed_above(&place) {
             let problem = format!(
                 "tasks run as separate users, who can't enter `{0}`; choose another directory, run `chmod o+x {0}`, or \
                  set `task_users` to `none`",
