@@ -16,6 +16,8 @@ use crate::{ConfigError, Origin, error::describe};
 pub struct Sources {
     prefix: &'static str,
     variables: Env,
+    /// The variables that are taken as text.
+    verbatim: Dict,
     defaults: Dict,
     file: Option<File>,
     flags: Dict,
@@ -33,6 +35,7 @@ impl Sources {
         Self {
             prefix,
             variables: Env::prefixed(prefix),
+            verbatim: Dict::new(),
             defaults: Dict::new(),
             file: None,
             flags: Dict::new(),
@@ -45,6 +48,14 @@ impl Sources {
             variables: self.variables.ignore(keys),
             ..self
         }
+    }
+
+    /// Takes this key's variable as text, even if it looks like another value, as `false` and `[ -d /data ]` do.
+    pub fn with_verbatim_variable(mut self, key: &str) -> Self {
+        if let Some((_, text)) = self.variables.iter().find(|(name, _)| name == key) {
+            self.verbatim.insert(key.to_owned(), text.into());
+        }
+        self
     }
 
     /// Adds the parsed command line. A value for whose key `is_given` is false counts as a default.
@@ -96,6 +107,7 @@ impl Sources {
         }
         let merged = merged
             .merge(self.variables.clone())
+            .merge(Serialized::defaults(&self.verbatim))
             .merge(Serialized::defaults(&self.flags));
         merged
             .extract()
