@@ -4,6 +4,7 @@
 //! inodes and this task holds more of it beyond its reservation than any other. What a task writes between two looks, it may
 //! have above a limit.
 
+mod logs;
 mod usage;
 
 use std::{
@@ -67,7 +68,7 @@ pub(crate) fn run(shared: &Shared) -> ! {
             .for_each(kill);
         let start = Instant::now();
         if blame_due <= start {
-            let blamed = blame(&tasks);
+            let blamed = blame(&tasks).or_else(|| logs::blame(&tasks));
             blame_due = Instant::now()
                 + if blamed.is_some() {
                     CLEANUP_GRACE
@@ -103,13 +104,7 @@ fn empty_long_server_logs(shared: &Shared) {
 }
 
 fn long_log(disk: &Disk) -> Option<String> {
-    let bytes: u64 = disk
-        .logs
-        .iter()
-        .flat_map(fs::symlink_metadata)
-        .map(|log| log.len())
-        .sum();
-    (bytes.div_ceil(1 << 20) > disk.log_mib).then(|| {
+    (logs::bytes(disk).div_ceil(1 << 20) > disk.log_mib).then(|| {
         format!(
             "{OVER_LIMIT}its log is longer than {} MiB, the worker's `task_log_size`; write to a file and use --out",
             disk.log_mib
