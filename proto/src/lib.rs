@@ -22,6 +22,7 @@ pub mod constraint;
 mod destination;
 pub mod entry;
 mod error_reason;
+pub mod faults;
 pub mod folders;
 pub mod gang;
 pub mod grant;

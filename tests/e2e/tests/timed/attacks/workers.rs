@@ -124,7 +124,7 @@ pub async fn attack(attacker: &Attacker, victim: &Victim) {
             ..Default::default()
         }),
         Item::Ended(ended.clone()),
-        Item::Returned(Returned {}),
+        Item::Returned(Returned::default()),
         Item::Published(Published {
             etags: vec![String::new(); 1_000],
         }),
