@@ -219,6 +219,8 @@ pub struct Metrics {
     /// The time since the submit of the oldest job with a task that is ready to start; 0 if there is none. It is
     /// measured once a second.
     pub oldest_wait_ms: u64,
+    /// The workers with faults, counted once a second.
+    pub worker_faults: scheduler::FaultCounts,
     /// The budgets that are spent, and the highest spending in percent of its limit. Both are measured once a second.
     pub spent_budgets: u64,
     pub highest_budget_percent: u64,

@@ -19,6 +19,7 @@ use self::{
     launches::Launches,
     orders::Orders,
     status::PoolEvaluation,
+    unhealthy::Unhealthy,
 };
 use crate::{core::context::Context, raft::proposals::Waiter};
 
@@ -36,6 +37,7 @@ mod prices;
 mod purchase;
 mod status;
 mod stuck;
+mod unhealthy;
 mod wake;
 
 pub(crate) use self::{demand::Needs, explain::explain};
@@ -62,6 +64,7 @@ pub(crate) struct Pools {
     launches: Launches,
     oversized: Oversized,
     gpu_faults: GpuFaults,
+    unhealthy: Unhealthy,
     looked_ms: u64,
     /// At the last look: the number of the next machine, and whether no task was queued or running.
     seen: (u64, bool),
@@ -119,6 +122,7 @@ impl Pools {
         self.needs
             .set_gangs(self.launches.survey(context, heard, &looks));
         self.launches.review(context, &mut self.needs, &looks);
+        self.unhealthy.review(context, &mut self.needs, &looks);
         for look in &looks {
             self.orders.carry_out(context, &mut self.needs, look, heard);
             self.gpu_faults.drain(context, &mut self.needs, look);

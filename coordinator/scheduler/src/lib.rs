@@ -52,6 +52,7 @@ pub use plan::{
     Plan, Purchase, Supply, WantedLaunch, plan, plan_near, plan_with,
 };
 pub use proto::limits;
+pub use resources::faults::FaultCounts;
 pub use resources::pools::{GroupTerms, Launch, MachineView, PoolTerms, Shortage};
 pub use resources::requirements::QUEUE_LABEL;
 pub use retention::history::{Archive, Detail, Segment, Segments};

@@ -103,6 +103,8 @@ pub struct SessionView {
     pub full_disk: Option<Arc<str>>,
     /// The fault of the worker's GPUs, as it was noted last.
     pub gpu_fault: Option<Arc<str>>,
+    /// The findings of the worker's health checks, as they were noted last.
+    pub faults: Vec<v1::WorkerFault>,
     /// Host name of another machine that asks for its name, as it was noted last.
     pub rival: Option<Arc<str>>,
     /// Highest sequence of its reports that was applied.

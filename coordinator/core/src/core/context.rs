@@ -332,6 +332,7 @@ impl Context {
             self.wait_measured_ms = self.now_ms;
             self.measure_oldest_wait();
             self.measure_budgets();
+            self.figures.worker_faults = self.state.fault_counts();
         }
     }
 

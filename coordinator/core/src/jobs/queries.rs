@@ -266,6 +266,12 @@ pub(crate) fn explain(
         .evicted_for
         .filter(|job| may_see(context.state(), &origin.caller, *job));
 
+    let processes = state.unkillable_processes(job_id, ordinal);
+    for sentence in processes.iter().take(limits::MAX_EXPLAINED_STAGINGS) {
+        explanation.summary.push_str("; ");
+        explanation.summary.push_str(sentence);
+    }
+
     // Only the leader knows about slow stagings and the pools' actions.
     let stagings = sessions.staging_of(job_id);
     staging::explain(context.state(), stagings, ordinal, &mut explanation);

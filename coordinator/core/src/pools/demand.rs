@@ -28,6 +28,8 @@ use crate::{
 const MIN_BOOT_MS: u64 = 1_000;
 /// The least idle time before a machine is retired, so that the logs of its last task get stored.
 const MIN_IDLE_MS: u64 = 5_000;
+/// The time that an unhealthy machine gets to recover.
+pub(super) const RECOVERY_MS: u64 = 600_000;
 /// The most machines that a pool requests in one evaluation; the next evaluation follows soon.
 const MAX_MACHINES_PER_EVALUATION: u32 = 500;
 /// Planner steps after which an evaluation skips the remaining groups.
@@ -483,9 +485,14 @@ impl Needs {
                 .or_insert(logged_ms.clamp(earliest_ms, now_ms));
             // A short task may have come and gone between two looks.
             let since_ms = since_ms.max(machine.worked_ms);
-            let is_in_the_way = machine.draining && context.state().backlog().queued_tasks > 0;
+            let has_backlog = || context.state().backlog().queued_tasks > 0;
+            let is_in_the_way = machine.draining && has_backlog();
+            // Stopping a machine that idles because it is unhealthy would replace it before its time.
+            let may_recover = machine.unhealthy.is_some() && count <= terms.max && has_backlog();
             let due_ms = since_ms.saturating_add(if is_in_the_way {
                 MIN_IDLE_MS
+            } else if may_recover {
+                patience_ms.max(RECOVERY_MS)
             } else {
                 patience_ms
             });
@@ -645,6 +652,24 @@ impl Needs {
         known
             .rests
             .insert(group.to_owned(), (until_ms, why.to_owned()));
+    }
+
+    /// Like [`Self::rest_until`], unless the group rests for another reason.
+    pub(super) fn extend_rest(&mut self, pool: &str, group: &str, until_ms: u64, why: &str) {
+        let rest = self
+            .by_name
+            .get(pool)
+            .and_then(|known| known.rests.get(group));
+        if rest.is_none_or(|(_, reason)| reason == why) {
+            self.rest_until(pool, group, until_ms, why);
+        }
+    }
+
+    /// Ends the rests of a pool's groups that have this reason.
+    pub(super) fn end_rests(&mut self, pool: &str, why: &str) {
+        if let Some(known) = self.by_name.get_mut(pool) {
+            known.rests.retain(|_, (_, reason)| reason != why);
+        }
     }
 
     /// Resets the length of a group's back-off after a successful start.

@@ -101,6 +101,14 @@ fn fit_to_old_rules(state: &State, item: &mut v1::ReportItem) {
         item.item = None;
     }
 
+    if let Some(Item::Returned(returned)) = &mut item.item {
+        returned.need = if state.has(Feature::WorkerHealth) {
+            proto::faults::line(&returned.need)
+        } else {
+            String::new()
+        };
+    }
+
     if let Some(Item::Ended(ended)) = &mut item.item {
         if !state.has(Feature::TighterStops) {
             ended.agent_restarted = false;

@@ -199,14 +199,14 @@ impl Sessions {
         }
     }
 
-    /// Restarts a session's deadlines, and makes it eligible for grants if it is connected and its disks aren't full.
+    /// Restarts a session's deadlines, and makes it eligible for grants if it is connected and can run tasks.
     fn renewed(&mut self, session: u64, now_ms: u64, settings: &Settings) {
         let Some(liveness) = self.liveness.get_mut(&session) else {
             return;
         };
         liveness.renew(now_ms, settings);
 
-        let is_eligible = liveness.stream().is_some() && !liveness.has_full_disk();
+        let is_eligible = liveness.stream().is_some() && !liveness.is_blocked();
         if is_eligible && self.heard.insert(session) {
             self.newly_heard = true;
         }
@@ -280,8 +280,8 @@ impl Sessions {
         self.caches.set(session, &renew.cached_inputs);
         liveness.record(renew);
 
-        // A worker with a full disk gets no more grants, even under a rules version without such notes.
-        if liveness.has_full_disk() {
+        // A worker that can run no task gets no more grants, even under a rules version without such notes.
+        if liveness.is_blocked() {
             self.heard.remove(&session);
         }
     }

@@ -43,6 +43,7 @@ mod stalls;
 mod streams;
 mod task_calls;
 mod terminals;
+mod unhealthy;
 mod users;
 mod watches;
 mod workers;

@@ -302,7 +302,11 @@ impl<'a> Granting<'a> {
 fn is_eligible(descriptor: &WorkerDescriptor, requirements: &Requirements, rules: u32) -> bool {
     match requirements.unmet(descriptor) {
         None => true,
-        Some(UnmetRequirement::Constraint(_) | UnmetRequirement::GpuFault) => false,
+        Some(
+            UnmetRequirement::Constraint(_)
+            | UnmetRequirement::GpuFault
+            | UnmetRequirement::Unhealthy,
+        ) => false,
         Some(UnmetRequirement::Queue) => rules < Feature::QueueWorkers.since(),
         // Only the planner avoids such a worker, since replicas of older releases would grant the task.
         Some(UnmetRequirement::OldWorker) => true,

@@ -3,6 +3,7 @@
 
 mod ahead;
 mod exits;
+mod needs;
 
 use bytes::Bytes;
 use proto::{
@@ -149,7 +150,10 @@ impl Transition<'_> {
             Some(Item::Started(started)) => self.started(session, key, started),
             Some(Item::Ready(ready)) => self.node_ready(session, key, ready),
             Some(Item::Exited(exited)) => self.exited(session, key, exited),
-            Some(Item::Returned(_)) => self.returned(session, key),
+            Some(Item::Returned(returned)) => {
+                self.learn_need(session, key, &returned.need);
+                self.returned(session, key)
+            }
             Some(Item::Ended(ended)) => self.ended(session, key, ended),
             Some(Item::Published(published)) => self.published(session, key, &published.etags),
             Some(Item::PublicationFailed(failed)) => self.publication_failed(session, key, failed),

@@ -170,6 +170,7 @@ fn revised_requirements(current: &Requirements, retry: &RetryTasks) -> Requireme
     };
     if let Some(change) = &retry.change {
         requirements.constraints = change.constraints.iter().map(Into::into).collect();
+        requirements.needs = Box::default();
     }
 
     requirements

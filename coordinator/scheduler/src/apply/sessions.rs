@@ -92,6 +92,9 @@ impl State {
         if note.gpu_fault.is_some() {
             self.admit_since(Feature::GpuFaults.since())?;
         }
+        if !note.faults.is_empty() {
+            self.admit_since(Feature::WorkerHealth.since())?;
+        }
         if let Some(machine) = &note.machine {
             admit_texts(machine)?;
         }
@@ -393,9 +396,16 @@ impl Transition<'_> {
             Arc::make_mut(&mut session.descriptor).gpu_fault = noted_problem(fault);
         }
 
+        let faults = proto::faults::bounded(&note.faults);
+        let changes_faults = session.descriptor.faults != faults;
+        if changes_faults {
+            Arc::make_mut(&mut session.descriptor).faults = faults;
+        }
+
         let full_disk = noted_problem(&note.full_disk);
         let rival = noted_problem(&note.rival);
-        let changes_problems = session.full_disk != full_disk || session.rival != rival;
+        let changes_problems =
+            changes_faults || session.full_disk != full_disk || session.rival != rival;
         session.full_disk = full_disk;
         session.rival = rival;
 

@@ -262,6 +262,7 @@ fn describe_unmet(unmet: &UnmetRequirement<'_>, requirements: &Requirements) -> 
         }
         UnmetRequirement::Queue => format!("access to queue `{}`", requirements.queue),
         UnmetRequirement::GpuFault => "working GPUs".to_owned(),
+        UnmetRequirement::Unhealthy => "passing health checks".to_owned(),
         UnmetRequirement::OldWorker => "a release that knows the job's options".to_owned(),
     }
 }

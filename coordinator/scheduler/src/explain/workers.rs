@@ -27,6 +27,8 @@ enum Obstacle {
     DiskFull(String),
     /// The task needs a GPU, and the worker reports this fault.
     GpuFault(String),
+    /// A health check that matters to the task fails for this reason.
+    Unhealthy(String),
     Silent,
     /// The worker doesn't meet this constraint.
     Constraint(String),
@@ -79,6 +81,10 @@ impl State {
             }
             Some(UnmetRequirement::Queue) => return Some(Obstacle::OtherQueue),
             Some(UnmetRequirement::OldWorker) => return Some(Obstacle::OldWorker),
+            Some(UnmetRequirement::Unhealthy) => {
+                let fault = requirements.blocking_fault(&session.descriptor)?;
+                return Some(Obstacle::Unhealthy(fault.reason.clone()));
+            }
             Some(UnmetRequirement::GpuFault) => {
                 let fault = session.descriptor.gpu_fault.as_deref().unwrap_or_default();
                 return Some(Obstacle::GpuFault(fault.to_owned()));
@@ -109,7 +115,8 @@ impl State {
                 Some(
                     UnmetRequirement::Queue
                     | UnmetRequirement::OldWorker
-                    | UnmetRequirement::GpuFault,
+                    | UnmetRequirement::GpuFault
+                    | UnmetRequirement::Unhealthy,
                 )
                 | None => None,
             }

@@ -94,6 +94,7 @@ impl JobSettings {
             has_webhook: self.has_webhook,
             requeue_exit: self.requeue_exit,
             has_outputs: requirements.has_outputs,
+            needs: requirements.needs.to_vec(),
             nodes: requirements.nodes,
             launches_first: self.launches_first,
             ready_time_ms: self.ready_time_ms,
@@ -130,7 +131,7 @@ pub(crate) trait HasJobTerms {
 }
 
 macro_rules! asked {
-    ($($message:ty),*) => {$(
+    ($($message:ty: $needs:ident),*) => {$(
         impl HasJobTerms for $message {
             fn requirements(&self) -> Requirements {
                 Requirements {
@@ -139,6 +140,7 @@ macro_rules! asked {
                     licenses: self.licenses.iter().map(|(name, count)| (name.as_str().into(), *count)).collect(),
                     time_limit_ms: self.time_limit_ms,
                     has_outputs: self.has_outputs,
+                    needs: $needs(self),
                     nodes: self.nodes,
                     queue: if self.queue.is_empty() { crate::sharing::queue::DEFAULT } else { &self.queue }.into(),
                 }
@@ -174,7 +176,15 @@ macro_rules! asked {
     )*};
 }
 
-asked!(JobSubmission, JobTerms);
+asked!(JobSubmission: no_needs, JobTerms: stored_needs);
+
+fn no_needs(_: &JobSubmission) -> Box<[String]> {
+    Box::default()
+}
+
+fn stored_needs(terms: &JobTerms) -> Box<[String]> {
+    terms.needs.as_slice().into()
+}
 
 /// A kind of end that is tried again.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::{internal::assign_publications::Assignment, v1::AttemptKey};
+use proto::{
+    internal::assign_publications::Assignment,
+    v1::{AttemptKey, FaultKind},
+};
 
 use super::Planner;
 use crate::limits;
@@ -83,6 +86,7 @@ impl Planner<'_> {
 
         let descriptor = &session.descriptor;
         descriptor.serves(needs.queue)
+            && !descriptor.has_fault(FaultKind::S3)
             && (!needs.results_label || descriptor.labels.contains_key(proto::results::LABEL))
     }
 }

@@ -21,6 +21,8 @@ pub(crate) struct Requirements {
     /// The time limit of each attempt; 0 means none.
     pub time_limit_ms: u64,
     pub has_outputs: bool,
+    /// The shares, and S3, for whose faults workers have returned a task of the job.
+    pub needs: Box<[String]>,
     /// The number of nodes of a multi-node job, which start all at once; 0 for any other job.
     pub nodes: u32,
     /// The job's queue, which matters because some workers serve only one queue.
@@ -38,6 +40,8 @@ pub(crate) enum UnmetRequirement<'a> {
     OldWorker,
     /// The job asks for a GPU, in any of its alternatives, and the worker's have a fault.
     GpuFault,
+    /// A health check of the worker fails that matters to the job.
+    Unhealthy,
 }
 
 /// A requirement or a preference on a worker's label.
@@ -99,6 +103,9 @@ impl Requirements {
             .map(UnmetRequirement::Constraint)
             .or(of_another.then_some(UnmetRequirement::Queue))
             .or(needs_faulty_gpu.then_some(UnmetRequirement::GpuFault))
+            .or(self
+                .blocking_fault(descriptor)
+                .map(|_| UnmetRequirement::Unhealthy))
             .or(is_too_old.then_some(UnmetRequirement::OldWorker))
     }
 

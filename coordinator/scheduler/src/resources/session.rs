@@ -10,7 +10,10 @@ mod table;
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use proto::{internal::OpenSession, v1::Machine};
+use proto::{
+    internal::OpenSession,
+    v1::{Machine, WorkerFault},
+};
 
 pub(crate) use self::{holdings::SessionHoldings, table::Sessions};
 use crate::{resources::shape::Shape, sharing::preemption::Claim};
@@ -105,6 +108,8 @@ pub(crate) struct WorkerDescriptor {
     pub opened_ms: i64,
     /// What the worker last reported to be wrong with its GPUs. They still count in its capacity.
     pub gpu_fault: Option<Arc<str>>,
+    /// What the worker's health checks last reported.
+    pub faults: Vec<WorkerFault>,
 }
 
 impl WorkerDescriptor {
@@ -121,17 +126,19 @@ impl WorkerDescriptor {
             certified: Bytes::copy_from_slice(&open.certified),
             opened_ms,
             gpu_fault: None,
+            faults: Vec::new(),
         }
     }
 
-    /// This worker as it will be once its GPUs work.
+    /// This worker as it will be once it has no faults.
     pub fn repaired(&self) -> Cow<'_, Self> {
-        if self.gpu_fault.is_none() {
+        if self.gpu_fault.is_none() && self.faults.is_empty() {
             return Cow::Borrowed(self);
         }
 
         Cow::Owned(Self {
             gpu_fault: None,
+            faults: Vec::new(),
             ..self.clone()
         })
     }
@@ -144,10 +151,10 @@ impl Session {
 
     /// Whether the session may be granted tasks.
     pub fn accepts(&self) -> bool {
-        self.in_service() && self.full_disk.is_none()
+        self.in_service() && self.full_disk.is_none() && !self.descriptor.is_blocked()
     }
 
-    /// Whether the session may be granted tasks, ignoring a full disk, which clears without an operator.
+    /// Whether the session may be granted tasks, ignoring a full disk and faults, which clear without an operator.
     pub fn in_service(&self) -> bool {
         self.draining.is_none() && self.cordoned.is_none() && self.health.quarantined.is_none()
     }

@@ -237,6 +237,7 @@ impl Reader {
                 certified: Bytes::copy_from_slice(&session.certified),
                 opened_ms: session.opened_ms,
                 gpu_fault: session.gpu_fault.as_deref().map(Into::into),
+                faults: session.faults.clone(),
             };
             let read = Session {
                 descriptor: Arc::new(descriptor),

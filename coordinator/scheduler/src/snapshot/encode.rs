@@ -161,6 +161,7 @@ impl State {
                 certified: session.descriptor.certified.clone(),
                 full_disk: session.full_disk.as_deref().map(str::to_owned),
                 gpu_fault: session.descriptor.gpu_fault.as_deref().map(str::to_owned),
+                faults: session.descriptor.faults.clone(),
                 rival: session.rival.as_deref().map(str::to_owned),
                 failed_row: row_of(&session.health.failed_row),
                 evidence: session.health.evidence.encode(self.sessions.review_ms(*id)),

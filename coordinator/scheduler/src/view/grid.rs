@@ -367,6 +367,7 @@ fn session_view(id: u64, session: &Session) -> SessionView {
         has_stall: session.descriptor.labels.contains_key(proto::stall::LABEL),
         full_disk: session.full_disk.clone(),
         gpu_fault: session.descriptor.gpu_fault.clone(),
+        faults: session.descriptor.faults.clone(),
         rival: session.rival.clone(),
         applied_sequence: session.applied_sequence,
     }
@@ -442,6 +443,9 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
             (WorkerState::Draining, Some(reason))
         }
         (None, None, None, Some(reason)) => (WorkerState::DiskFull, Some(reason)),
+        (None, None, None, None) if descriptor.unhealthy_reason().is_some() => {
+            (WorkerState::Unhealthy, descriptor.gpu_fault.as_ref())
+        }
         (None, None, None, None) => match &descriptor.gpu_fault {
             Some(fault) => (WorkerState::GpuFault, Some(fault)),
             None => (WorkerState::Ready, None),
@@ -453,6 +457,7 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
     let reasons: Vec<String> = reason
         .map(ToString::to_string)
         .into_iter()
+        .chain(descriptor.faults.iter().map(|fault| fault.reason.clone()))
         .chain(rival)
         .collect();
     let state = if session.silent_since_ms.is_some() {
@@ -471,6 +476,7 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         running: (session.holds.leases().len() - session.holds.ahead().len()) as u64,
         join_time: Some(timestamp(descriptor.opened_ms)),
         reason: reasons.join("; "),
+        faults: descriptor.faults.clone(),
         session: id,
         // The certificate belongs to the worker's connection, which isn't in the state.
         certificate_expire_time: None,

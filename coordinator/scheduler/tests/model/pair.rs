@@ -652,7 +652,7 @@ impl Pair {
                 start_time_ms: 1,
                 ..Default::default()
             }),
-            Kind::Returned => Item::Returned(Returned {}),
+            Kind::Returned => Item::Returned(Returned::default()),
             Kind::Succeeded => ended(Cause::ExitCode, 0, true),
             Kind::Failed => ended(Cause::ExitCode, 3, true),
             Kind::FailedOtherwise => ended(Cause::ExitCode, 5, true),
@@ -725,7 +725,7 @@ impl Pair {
         }
         let items = vec![ReportItem {
             attempt: Some(AttemptKey::default()),
-            item: Some(Item::Returned(Returned {})),
+            item: Some(Item::Returned(Returned::default())),
         }];
         let report = Some(Report {
             first_sequence,

@@ -117,6 +117,16 @@ async fn measure(member: &Member, running: &Running, leading: bool) -> Vec<Datum
                 figures.pool_stuck_ms / 1_000,
             ),
             (
+                "WorkersUnhealthy",
+                StandardUnit::Count,
+                figures.worker_faults.impaired,
+            ),
+            (
+                "WorkersWithUnkillableProcess",
+                StandardUnit::Count,
+                figures.worker_faults.process,
+            ),
+            (
                 "StateMemory",
                 StandardUnit::Percent,
                 figures.backlog.memory.percent(),

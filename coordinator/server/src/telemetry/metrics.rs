@@ -1,6 +1,7 @@
 //! The coordinator's metrics, as OpenMetrics. Base units; no job, task or worker is a label.
 
 mod outboxes;
+mod worker_faults;
 
 use std::{
     sync::{
@@ -16,7 +17,7 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use self::outboxes::OutboxMetrics;
+use self::{outboxes::OutboxMetrics, worker_faults::WorkerFaultMetrics};
 use super::outbox::{Destination, Health};
 use crate::cluster::member::{Member, Running};
 
@@ -32,6 +33,7 @@ pub struct Metrics {
     evictions: Total,
     lost_cpu_seconds: Total,
     outboxes: OutboxMetrics,
+    worker_faults: WorkerFaultMetrics,
     scraped: Vec<Scraped>,
 }
 
@@ -380,6 +382,7 @@ impl Default for Metrics {
         }
         Self {
             outboxes: OutboxMetrics::register(&mut registry),
+            worker_faults: WorkerFaultMetrics::register(&mut registry),
             registry,
             log_sync,
             snapshot,
@@ -417,6 +420,7 @@ impl Metrics {
 
     /// The text that is scraped.
     pub fn render(&self, member: &Member) -> String {
+        self.worker_faults.update(member);
         for (certificate, expires_s) in expiries(member) {
             self.expiries
                 .get_or_create(&[("certificate", certificate)])

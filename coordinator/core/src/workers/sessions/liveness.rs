@@ -136,6 +136,7 @@ impl Liveness {
     /// Records what a renewal says about the worker.
     pub(super) fn record(&mut self, renew: v1::Renew) {
         self.notes.set_gpu_fault(renew.gpu_fault);
+        self.notes.set_faults(&renew.faults);
         self.notes.says_of_its_disks(renew.full_disk);
 
         let usage = renew.usage.iter().take(proto::limits::USAGE_REPORTS);
@@ -143,8 +144,8 @@ impl Liveness {
         self.staging = staging::heard(renew.staging);
     }
 
-    pub(super) fn has_full_disk(&self) -> bool {
-        self.notes.full_disk()
+    pub(super) fn is_blocked(&self) -> bool {
+        self.notes.is_blocked()
     }
 
     pub(super) fn staging(&self) -> &[v1::Staging] {
@@ -184,9 +185,14 @@ impl Liveness {
             .build()
             .map_or([None; 4], |build| build.features(state));
         let notes_gpu_faults = state.has(Feature::GpuFaults);
-        let news = self
-            .notes
-            .news(view, features, notes_gpu_faults, context.now_ms());
+        let notes_faults = state.has(Feature::WorkerHealth);
+        let news = self.notes.news(
+            view,
+            features,
+            notes_gpu_faults,
+            notes_faults,
+            context.now_ms(),
+        );
         if let Some(note) = news {
             context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
         }

@@ -1,7 +1,10 @@
 //! Notes about workers, mainly faults such as a full disk. The leader records them in the replicated state for the
 //! planner, operators and later leaders.
 
-use proto::{internal::NoteWorker, v1::Machine};
+use proto::{
+    internal::NoteWorker,
+    v1::{Machine, WorkerFault},
+};
 use scheduler::SessionView;
 
 /// The most bytes of a worker's report on its disks or GPUs; more is cut off.
@@ -18,6 +21,8 @@ pub(super) struct Notes {
     full_disk: String,
     /// The fault of the worker's GPUs in its last renewal, where empty means none; `None` before the first.
     gpu_fault: Option<String>,
+    /// The findings of the worker's health checks.
+    faults: Vec<WorkerFault>,
     /// The host name of another machine that asks for the worker's name, and the local time of its last request.
     rival: Option<(String, u64)>,
     /// The worker's machine, as reported on the attached stream.
@@ -31,6 +36,7 @@ impl Notes {
         Self {
             full_disk: session.full_disk.as_deref().unwrap_or_default().to_owned(),
             gpu_fault: None,
+            faults: session.faults.clone(),
             rival: session
                 .rival
                 .as_deref()
@@ -48,9 +54,9 @@ impl Notes {
         self.machine = machine;
     }
 
-    /// Whether the worker has a full disk, and so can't run tasks.
-    pub(super) fn full_disk(&self) -> bool {
-        !self.full_disk.is_empty()
+    /// Whether the worker can't run any task, because of a full disk or another fault.
+    pub(super) fn is_blocked(&self) -> bool {
+        !self.full_disk.is_empty() || self.faults.iter().any(WorkerFault::blocks_all_tasks)
     }
 
     /// The command that updates the state's notes, if they differ and an update is due. The flags say what the
@@ -60,6 +66,7 @@ impl Notes {
         session: &SessionView,
         [archives, results, task_inputs, stall]: [Option<bool>; 4],
         notes_gpu_faults: bool,
+        notes_faults: bool,
         now_ms: u64,
     ) -> Option<NoteWorker> {
         self.rival
@@ -78,8 +85,10 @@ impl Notes {
             .gpu_fault
             .clone()
             .filter(|fault| notes_gpu_faults && fault != noted_fault);
+        let faults: &[WorkerFault] = if notes_faults { &self.faults } else { &[] };
         let known = noted == [self.full_disk.as_str(), rival]
             && machine.is_none()
+            && faults == session.faults
             && gpu_fault.is_none()
             && archives.or(results).or(task_inputs).or(stall).is_none();
         if known || now_ms < self.noted_ms + NOTE_MS {
@@ -98,6 +107,7 @@ impl Notes {
             task_inputs,
             stall,
             gpu_fault,
+            faults: faults.to_vec(),
         })
     }
 
@@ -109,6 +119,10 @@ impl Notes {
     /// Records what is wrong with the worker's GPUs; empty means nothing.
     pub(super) fn set_gpu_fault(&mut self, fault: String) {
         self.gpu_fault = Some(bounded(fault));
+    }
+
+    pub(super) fn set_faults(&mut self, faults: &[WorkerFault]) {
+        self.faults = proto::faults::bounded(faults);
     }
 
     /// Another machine asks for the worker's name.

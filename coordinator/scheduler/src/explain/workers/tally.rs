@@ -30,6 +30,7 @@ pub(super) struct Tally {
     quarantined: u32,
     full_disks: Sampled<String>,
     gpu_faults: Sampled<String>,
+    unhealthy: Sampled<String>,
     silent: u32,
 }
 
@@ -64,6 +65,7 @@ impl Tally {
             Obstacle::Quarantined => self.quarantined += 1,
             Obstacle::DiskFull(disk) => self.full_disks.add(disk),
             Obstacle::GpuFault(fault) => self.gpu_faults.add(fault),
+            Obstacle::Unhealthy(reason) => self.unhealthy.add(reason),
             Obstacle::Silent => self.silent += 1,
             Obstacle::Constraint(text) => *self.constraints.entry(text).or_default() += 1,
             Obstacle::OtherQueue => self.of_other_queues += 1,
@@ -194,6 +196,12 @@ impl Tally {
         let what = format!("a GPU has a fault, e.g. {example}");
         let advice = "a pool replaces such machines; check others with `nvidia-smi`";
         reasons.extend(self.report(WaitReason::ResourcesGpu, *workers, &what, advice));
+
+        let Sampled { workers, example } = &self.unhealthy;
+        let what = format!("unhealthy, e.g. {example}");
+        let advice =
+            "they take the job once their checks pass; `millgrid worker ls` shows each reason";
+        reasons.extend(self.report(WaitReason::WorkerDraining, *workers, &what, advice));
 
         let what = "silent for more than half the session timeout";
         let advice = "check those machines and their network";

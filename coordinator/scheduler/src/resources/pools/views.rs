@@ -41,6 +41,10 @@ pub struct MachineView {
     pub is_reserved: bool,
     /// What is wrong with the GPUs of the machine's worker.
     pub gpu_fault: Option<Arc<str>>,
+    /// The reason why the machine's worker is unhealthy, if it is.
+    pub unhealthy: Option<String>,
+    /// An operator has cordoned the machine's worker.
+    pub is_cordoned: bool,
 }
 
 /// A pool's settings.
@@ -214,6 +218,10 @@ impl State {
                     .is_some_and(|session| is_astray(&session.descriptor, machine.zone())),
                 is_reserved: living.is_some_and(|session| !session.claims.is_empty()),
                 gpu_fault: living.and_then(|session| session.descriptor.gpu_fault.clone()),
+                unhealthy: living
+                    .and_then(|session| session.descriptor.unhealthy_reason())
+                    .map(str::to_owned),
+                is_cordoned: living.is_some_and(|session| session.cordoned.is_some()),
             }
         };
         pool.machines.iter().map(view).collect()

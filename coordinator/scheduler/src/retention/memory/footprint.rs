@@ -101,6 +101,7 @@ pub(crate) fn of_settings(settings: &JobSettings) -> u64 {
             .chain(requirements.licenses.keys())
             .map(|word| word.len()),
     );
+    let texts = texts.chain(requirements.needs.iter().map(String::len));
     let maps =
         u64::from(!settings.labels.is_empty()) + u64::from(!requirements.licenses.is_empty());
     let items =

@@ -204,7 +204,9 @@ impl World {
                     run_ms,
                 })
             }
-            "return" => Item::Returned(Returned {}),
+            "return" => Item::Returned(Returned {
+                need: line.get("need").unwrap_or_default().to_owned(),
+            }),
             "published" => Item::Published(Published {
                 etags: vec!["etag".to_owned()],
             }),
