@@ -22,6 +22,11 @@ pub fn folder(
     format!("{FOLDER}/running/{session}/{job_id}.{ordinal}.{attempt}/")
 }
 
+/// The key with which workers check their access. It is among the copies, which they may write and delete.
+pub fn probe_key() -> String {
+    format!("{FOLDER}/running/health")
+}
+
 /// The name of a chunk in that folder; names of one stream sort by number.
 pub fn name(stream: LogStream, number: u64) -> String {
     format!("{}.{number:010}", crate::name(stream))

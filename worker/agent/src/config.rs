@@ -4,6 +4,7 @@ pub(crate) mod certificate;
 pub mod check;
 pub mod container;
 mod downloads;
+pub(crate) mod health;
 pub(crate) mod images;
 pub(crate) mod joining;
 pub(crate) mod keys;
@@ -92,6 +93,8 @@ pub struct Config {
     pub task_credentials: keys::CredentialsMode,
     /// How long a request for an attempt is retried while its service is away.
     pub outage_timeout: Duration,
+    /// The health checks.
+    pub health: health::HealthSettings,
     /// Format of the log.
     pub log: LogFormat,
 }

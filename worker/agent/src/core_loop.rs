@@ -11,6 +11,7 @@ mod effects;
 mod events;
 mod failed_files;
 mod gpus;
+mod health;
 mod input;
 mod logs;
 mod mount_labels;
@@ -29,7 +30,6 @@ mod work;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
-    fs::File,
     io,
     path::PathBuf,
     sync::Arc,
@@ -41,7 +41,7 @@ use sd_notify::NotifyState;
 use tokio::{
     runtime::Handle,
     sync::mpsc,
-    task::AbortHandle,
+    task::{AbortHandle, JoinHandle},
     time::{Interval, MissedTickBehavior, sleep},
 };
 use worker_core::{Core, Input, Key};
@@ -58,12 +58,13 @@ use crate::{
     credentials::TaskCredentials,
     environment::Environments,
     event::{Admission, Event},
+    health::{Health, Probe},
     image::Images,
     isolation::users::Users,
     keeper::Keeper,
     launch::Launcher,
     logs::{spools::Spools, unstored::UnstoredLogs},
-    machine::{self, disks::Disks, headroom::Headroom},
+    machine::{self, headroom::Headroom},
     node::Programs,
     outage::progress::StagingTracker,
     session::{
@@ -150,7 +151,9 @@ struct Agent {
     leftovers: Vec<Leftover>,
     /// The leftover logs, with their bundles, that are not yet matched against the keeper's list.
     left_logs: BTreeMap<Key, logs::BundledLog>,
-    disks: Disks,
+    health: Health,
+    /// The eviction of caches from a full disk.
+    eviction: Option<JoinHandle<()>>,
     gpu_meters: gpus::GpuMeters,
     headroom: Headroom,
     /// `None` outside a container.
@@ -178,6 +181,11 @@ pub async fn run(
     } = startup::open(config, renewal, staging)?;
     agent.begin_background_work()?;
 
+    // On a hung disk this call would stop the loop, which has to report that disk.
+    let touched = lock.try_clone()?;
+    let touch = move || drop(touched.set_modified(SystemTime::now()));
+    let mut lock_touch = Probe::start(MACHINE_CHECK_INTERVAL, (), touch)?;
+
     let mut disk_timer = interval(DISK_CHECK_INTERVAL);
     let mut machine_timer = interval(MACHINE_CHECK_INTERVAL);
     let mut batch = Vec::with_capacity(EVENTS);
@@ -194,7 +202,7 @@ pub async fn run(
             ready = keeper_ready(agent.keeper.as_ref()) => agent.read_from_keeper(ready),
             () = sleep_until_ms(core_timer_ms) => agent.step(Input::Tick),
             _ = disk_timer.tick() => agent.on_disk_timer(),
-            _ = machine_timer.tick() => agent.on_machine_timer(&lock),
+            _ = machine_timer.tick() => agent.on_machine_timer(&mut lock_touch),
         }
 
         agent.settle();
@@ -233,7 +241,7 @@ impl Agent {
 
     /// Checks the disks, and does the other housekeeping that is due every [`DISK_CHECK_INTERVAL`].
     fn on_disk_timer(&mut self) {
-        self.check_disk_space();
+        self.tick_health();
         self.check_headroom();
         self.pace_gpu_queries();
         self.sweep_homes();
@@ -252,12 +260,12 @@ impl Agent {
 
     /// Shows that the agent lives, checks free memory, and does the other housekeeping that is due every
     /// [`MACHINE_CHECK_INTERVAL`].
-    fn on_machine_timer(&mut self, lock: &File) {
+    fn on_machine_timer(&mut self, lock_touch: &mut Probe<()>) {
         // Under systemd an agent whose loop stands still is restarted; its tasks go on. Elsewhere nothing is sent.
         let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Watchdog]);
         if self.core.standing().is_some() {
             // `millgrid-machine watch` terminates an instance on which this time has long stopped changing.
-            let _ = lock.set_modified(SystemTime::now());
+            lock_touch.begin();
         }
 
         let mib = machine::free_memory_mib();
@@ -298,17 +306,5 @@ impl Agent {
             // Losing the keeper may produce more effects.
             self.settle();
         }
-    }
-
-    /// Checks the disks, so that a failure on a full disk isn't blamed on the task.
-    fn check_disk_space(&mut self) {
-        let mut which = self.disks.look();
-        if !which.is_empty() {
-            self.delete_unstored_logs();
-        }
-        if which.is_empty() && matches!(self.old_keeper, contact::OldKeeper::Paused(_)) {
-            proto::legacy::OLD_KEEPER.clone_into(&mut which);
-        }
-        self.step(Input::FullDisk { which });
     }
 }

@@ -87,6 +87,11 @@ pub struct Pulled {
 }
 
 impl Images {
+    /// Deletes an image or a layer that no task uses, and returns whether there was one.
+    pub fn evict_one(&self) -> bool {
+        self.store.evict_one()
+    }
+
     /// Opens the store, and adds to the worker's labels whether it can run images. `plain` is the sandbox of other tasks.
     /// `user` is any user of tasks, or 0 if they run as the worker.
     pub fn open(

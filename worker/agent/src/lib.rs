@@ -15,6 +15,7 @@ mod environment;
 mod event;
 mod failure;
 mod files;
+mod health;
 mod image;
 mod isolation;
 mod keeper;

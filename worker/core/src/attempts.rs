@@ -5,6 +5,7 @@ mod bounds;
 mod checkpoints;
 mod ends;
 mod failed_files;
+mod health;
 mod hints;
 mod limits;
 mod nodes;
@@ -15,6 +16,7 @@ mod uploads;
 pub(crate) use ahead::{DyingProcess, ResourceHold, Successors};
 pub use checkpoints::Checkpointing;
 pub(crate) use ends::{LogRetention, clip};
+pub(crate) use health::Health;
 pub(crate) use hints::Hints;
 pub(crate) use uploads::Uploads;
 
@@ -24,7 +26,8 @@ use std::{
 };
 
 use proto::v1::{
-    Cause, Ended, Grant, GrantedJob, Instructions, Resources, StartNode, Started, report_item::Item,
+    Cause, Ended, Grant, GrantedJob, Instructions, Resources, StartNode, Started, WorkerFault,
+    report_item::Item,
 };
 
 use bounds::Bound;
@@ -75,6 +78,10 @@ enum AttemptState {
 #[derive(Debug)]
 struct Attempt {
     stage: AttemptState,
+    /// `None` if this agent has not seen the grant.
+    task: Option<Arc<Task>>,
+    /// The failed health check that affects the attempt.
+    fault: Option<Box<WorkerFault>>,
     resources: Resources,
     has_outputs: bool,
     checkpoint: Option<Checkpointing>,
@@ -123,7 +130,7 @@ struct NoCapacity;
 
 impl Attempt {
     /// An attempt that has just been granted.
-    fn waiting(task: Task) -> Self {
+    fn waiting(task: Arc<Task>, health: &Health) -> Self {
         let spec = task.job.spec.as_ref();
         let is_node = spec.is_some_and(|spec| spec.nodes > 0);
         let has_outputs = spec.is_some_and(|spec| !spec.outputs.is_empty());
@@ -136,6 +143,8 @@ impl Attempt {
         };
 
         Self {
+            task: Some(Arc::clone(&task)),
+            fault: health.fault_of(Some(&task)),
             resources: task.resources,
             has_outputs,
             checkpoint,
@@ -147,9 +156,7 @@ impl Attempt {
             start: None,
             known_to_keeper: false,
             has_directory: false,
-            stage: AttemptState::Waiting {
-                task: Arc::new(task),
-            },
+            stage: AttemptState::Waiting { task },
         }
     }
 
@@ -228,6 +235,8 @@ impl Attempts {
         };
         let attempt = Attempt {
             stage,
+            task: None,
+            fault: None,
             resources: process.resources,
             has_outputs: process.outputs,
             checkpoint: process.checkpoint,
@@ -384,7 +393,8 @@ impl Core {
             resources,
             job: Arc::clone(job),
         };
-        self.attempts.all.insert(key, Attempt::waiting(task));
+        let attempt = Attempt::waiting(Arc::new(task), &self.health);
+        self.attempts.all.insert(key, attempt);
 
         if grant.ahead {
             self.attempts.queue_ahead(key, self.now_ms);
@@ -424,7 +434,8 @@ impl Core {
         if !attempt.waits() {
             return Ok(());
         }
-        if !self.slots.fits(&attempt.resources) || self.gpus.would_fail(&attempt.resources) {
+        let would_fail = attempt.fault.is_some() || self.gpus.would_fail(&attempt.resources);
+        if would_fail || !self.slots.fits(&attempt.resources) {
             return Err(NoCapacity);
         }
 
@@ -485,6 +496,10 @@ impl Core {
             Some(AttemptState::PreparingAhead { task, after }) => (Arc::clone(task), Some(*after)),
             _ => return,
         };
+
+        if self.has_fault(&key) {
+            return self.give_back(key);
+        }
 
         match result {
             Ok(()) => self.spawn(task, predecessor),

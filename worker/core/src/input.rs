@@ -192,6 +192,18 @@ pub enum Input {
         /// What is wrong, for display; empty: nothing.
         fault: String,
     },
+    /// The health checks that fail. A repeat changes nothing.
+    Faults {
+        /// The faults, the most severe first; empty: none.
+        faults: Vec<crate::Fault>,
+    },
+    /// A process has outlived SIGKILL. That is reported until the attempt has no process any more.
+    Unkillable {
+        /// The attempt.
+        key: Key,
+        /// The process, for display, such as `process 4711 (cat)`.
+        process: String,
+    },
     /// An `Effect::Prefetch` has ended.
     Prefetched {
         /// The attempt that the task's grant would begin.

@@ -23,6 +23,7 @@ mod contact;
 mod details;
 mod disks;
 mod effect;
+mod faults;
 mod gpus;
 mod input;
 pub mod keeper;
@@ -40,7 +41,7 @@ mod upstream;
 
 use std::collections::BTreeMap;
 
-use attempts::{Attempts, DyingProcess, Hints, Uploads};
+use attempts::{Attempts, DyingProcess, Health, Hints, Uploads};
 use cached::CachedInputs;
 use disks::Disks;
 use gpus::Gpus;
@@ -60,6 +61,7 @@ use upstream::Upstream;
 pub use attempts::Checkpointing;
 pub use disks::{FILLED_DISK, OVER_LIMIT, disk_reserve};
 pub use effect::{Effect, Task};
+pub use faults::Fault;
 pub use input::{Adopted, AttemptError, End, Exit, Input, KeptSession, PublishFailure, Settings};
 pub use key::Key;
 
@@ -93,6 +95,7 @@ pub struct Core {
     reclaim: Option<Reclaim>,
     disks: Disks,
     gpus: Gpus,
+    health: Health,
     specs: Specs,
     ended: EndedAttempts,
     forget: Vec<Key>,
@@ -124,6 +127,7 @@ impl Core {
             reclaim: None,
             disks: Disks::default(),
             gpus: Gpus::default(),
+            health: Health::default(),
             specs: Specs::default(),
             ended: EndedAttempts::default(),
             forget: Vec::new(),
@@ -174,6 +178,8 @@ impl Core {
             Input::FreeMemory { mib } => self.free_memory_mib = mib,
             Input::FullDisk { which } => self.disks_changed(which),
             Input::GpuFault { fault } => self.gpu_fault_changed(fault),
+            Input::Faults { faults } => self.faults_changed(faults),
+            Input::Unkillable { key, process } => self.health.note_unkillable(key, process),
             Input::TightDisk { is_tight } => self.disks.is_tight = is_tight,
             Input::Staging { staging } => self.staging = staging,
             Input::Usage { usage } => self.usage = usage,
@@ -194,6 +200,8 @@ impl Core {
         self.return_overdue();
         self.return_from_full_disk();
         self.return_from_faulty_gpus();
+        self.return_from_faults();
+        self.forget_ended_processes();
         self.give_up_prefetches_if_tight();
         self.free_slots_of_uploads();
 
@@ -201,6 +209,8 @@ impl Core {
             let may_start_tasks = self.reclaim.is_none() && !self.disks.is_full();
             if may_start_tasks {
                 self.start_waiting();
+            }
+            if may_start_tasks && !self.health.has_faults() {
                 self.prefetch_hinted();
             }
             self.tick_link();
@@ -231,6 +241,7 @@ impl Core {
             self.publications.timer_ms(),
             self.disks_timer_ms(),
             self.gpus_timer_ms(),
+            self.faults_timer_ms(),
         ])
     }
 

@@ -246,8 +246,8 @@ impl Core {
         self.upstream.clear();
         self.upstream.restart(opened.applied_sequence, self.now_ms);
 
-        // The grid learns of a full disk from renewals, so the first one can't wait.
-        let renew_at_ms = if self.disks.is_full() {
+        // The grid learns of a full disk and of faults from renewals, so the first one can't wait.
+        let renew_at_ms = if self.disks.is_full() || self.health.has_faults() {
             self.now_ms
         } else {
             sent_ms + opened.renew_interval_ms
@@ -336,6 +336,7 @@ impl Core {
             free_memory_mib: self.free_memory_mib,
             full_disk: self.disks.full().to_owned(),
             gpu_fault: self.gpus.fault().to_owned(),
+            faults: self.health.report(),
             staging: self.staging.clone(),
             cached_inputs: self.cached.list(),
             usage: self.usage.clone(),

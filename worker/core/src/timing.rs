@@ -56,6 +56,8 @@ pub const RECLAIM_MARGIN_SHARE: u64 = 5;
 pub const FULL_DISK_RETURN_MS: u64 = 1_000;
 /// The least interval between two returns of grants while a GPU has a fault.
 pub const GPU_FAULT_RETURN_MS: u64 = 1_000;
+/// The least time between two returns of one job's attempts for a failed health check.
+pub const FAULT_RETURN_MS: u64 = 1_000;
 /// A session that was ended younger than this makes the next one wait: two workers of one name would otherwise end
 /// each other's sessions as fast as they can.
 pub const SHORT_SESSION_MS: u64 = 10_000;

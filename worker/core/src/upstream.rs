@@ -215,7 +215,7 @@ mod tests {
         });
         ReportItem {
             attempt,
-            item: Some(Item::Returned(Returned {})),
+            item: Some(Item::Returned(Returned::default())),
         }
     }
 

@@ -292,6 +292,13 @@ impl Player {
             "gpu-fault" => Input::GpuFault {
                 fault: words[1..].join(" "),
             },
+            "faults" => Input::Faults {
+                faults: words[1..].iter().map(|word| fault(word)).collect(),
+            },
+            "unkillable" => Input::Unkillable {
+                key: keys[0],
+                process: "process 9 (cat)".to_owned(),
+            },
             "full-disk" => Input::FullDisk {
                 which: words[1..].join(" "),
             },
@@ -529,6 +536,10 @@ fn say_message(message: WorkerMessage) -> String {
         },
         worker_message::Message::Exec(answer) => format!("exec {}", answer.call),
         worker_message::Message::WantInput(want) => format!("want input from {}", want.offset),
+        worker_message::Message::Renew(renew) if !renew.faults.is_empty() => {
+            let reasons = Vec::from_iter(renew.faults.into_iter().map(|fault| fault.reason));
+            format!("renew {}, faults: {}", renew.nonce, reasons.join(", "))
+        }
         worker_message::Message::Renew(renew) if !renew.gpu_fault.is_empty() => {
             format!("renew {}, GPU fault: {}", renew.nonce, renew.gpu_fault)
         }
@@ -558,6 +569,9 @@ fn say_message(message: WorkerMessage) -> String {
                     Item::Started(_) => write!(said, " started {key};"),
                     Item::Exited(_) => write!(said, " exited {key};"),
                     Item::Ready(_) => write!(said, " ready {key};"),
+                    Item::Returned(returned) if !returned.need.is_empty() => {
+                        write!(said, " returned {key} for {};", returned.need)
+                    }
                     Item::Returned(_) => write!(said, " returned {key};"),
                     Item::Ended(ended) => {
                         write!(said, " ended {key} {:?} {}", ended.cause(), ended.exit_code)
@@ -627,6 +641,7 @@ fn job(id: u64) -> GrantedJob {
             nanos: 0,
         }),
         nodes: if id >= 300 { 3 } else { 0 },
+        chdir: if matches!(id, 5 | 6) { "/share/a" } else { "" }.to_owned(),
         ..Default::default()
     };
     let time_limit_ms = if (200..300).contains(&id) { 5000 } else { 0 };
@@ -637,6 +652,26 @@ fn job(id: u64) -> GrantedJob {
         owner: "me".into(),
         time_limit_ms,
         ..Default::default()
+    }
+}
+
+/// The fault of `disk`, `command`, `s3` or a path. Jobs 5 and 6 need `/share`.
+fn fault(word: &str) -> worker_core::Fault {
+    use proto::v1::{FaultKind, WorkerFault};
+
+    let (kind, need) = match word {
+        "disk" => (FaultKind::Disk, ""),
+        "command" => (FaultKind::Command, ""),
+        "s3" => (FaultKind::S3, word),
+        _ => (FaultKind::Share, word),
+    };
+    let report = WorkerFault {
+        need: need.to_owned(),
+        ..WorkerFault::new(kind, word.to_owned())
+    };
+    worker_core::Fault {
+        report,
+        names: vec![word.to_owned()],
     }
 }
 

@@ -47,7 +47,7 @@ const AGENT_LAYERS: Layers = &[
     &["environment"],
     &["event"],
     &["attempt", "credentials"],
-    &["cloudwatch"],
+    &["cloudwatch", "health"],
     &["core_loop"],
     &["program"],
 ];

@@ -15,7 +15,9 @@ use crate::{
     config::{
         AccountNames, Config, MountRule, Parameters, SandboxMode, SandboxSettings, TaskUsers,
         certificate::Certificate,
-        container, downloads, joining,
+        container, downloads,
+        health::HealthSettings,
+        joining,
         keys::{Identity, Keys},
         log_group,
     },
@@ -248,6 +250,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
     let images = downloads::images(&written, store_mib)?;
     let input_servers = downloads::inputs(&written)?;
     let outage_timeout = outage_timeout(written.outage_timeout.as_deref())?;
+    let health = HealthSettings::check(&written, &sandbox, &images.mounts)?;
 
     let endpoints = check_endpoints(written.endpoints)?;
     check_address(written.address)?;
@@ -327,6 +330,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
         s3_share_credentials: written.s3_share_credentials.unwrap_or(false),
         task_credentials: written.task_credentials.unwrap_or_default(),
         outage_timeout,
+        health,
         log: written.log.unwrap_or_default(),
     })
 }

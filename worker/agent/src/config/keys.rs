@@ -168,6 +168,15 @@ pub struct Keys {
     /// before the attempt fails; up to `24h`, and `10m` by default.
     #[arg(long, value_name = "TIME")]
     pub outage_timeout: Option<String>,
+    /// A shell command that checks the machine; while it fails, the worker is `unhealthy` and gets no new tasks.
+    #[arg(long, value_name = "COMMAND")]
+    pub health_command: Option<String>,
+    /// The time between health checks; `1s` to `1h`, and `10s` by default.
+    #[arg(long, value_name = "TIME")]
+    pub health_interval: Option<String>,
+    /// The time after which a disk, a share or `health_command` counts as hung; `1s` to `1h`, and `30s` by default.
+    #[arg(long, value_name = "TIME")]
+    pub health_timeout: Option<String>,
     /// With `--container`, the time from SIGTERM until the runtime kills the container; `1s` to `7d`, and `30s` by default.
     #[arg(long, value_name = "TIME")]
     pub stop_grace: Option<String>,
@@ -183,7 +192,9 @@ impl Keys {
     /// The sources of the keys: these flags override the environment (`MILLGRID_WORKER_<KEY>`), which overrides `file`, the
     /// text of [`Keys::config`].
     pub fn sources(&self, file: Option<String>) -> Result<Sources, ConfigError> {
-        let sources = Sources::new("MILLGRID_WORKER_").with_flags(self, |_| true)?;
+        let sources = Sources::new("MILLGRID_WORKER_")
+            .with_verbatim_variable("health_command")
+            .with_flags(self, |_| true)?;
         match self.config.as_deref().zip(file) {
             Some((path, text)) => sources.with_file(path, text),
             None => Ok(sources),

@@ -52,7 +52,7 @@ impl Agent {
                 "taking no new tasks until those under the keeper of the previous release have ended"
             );
             self.old_keeper = OldKeeper::Paused(Instant::now());
-            self.check_disk_space();
+            self.check_health();
         }
     }
 
@@ -182,7 +182,7 @@ impl Agent {
 
         let has_succeeded = exit.end == End::ExitCode && exit.exit_code == 0;
         if !has_succeeded {
-            self.check_disk_space();
+            self.check_health();
             self.blame_for_disk(key, &mut exit);
             if let Some(oom_kills) = &mut self.oom_kills {
                 oom_kills.explain(&mut exit);
@@ -240,7 +240,7 @@ impl Agent {
         // This may be a new keeper, which knows no fork servers.
         self.servers_told.clear();
         self.note_keeper_release(&welcome);
-        self.check_disk_space();
+        self.check_health();
 
         let mut processes = Vec::with_capacity(welcome.processes.len());
         for process in welcome.processes {

@@ -59,6 +59,7 @@ impl Agent {
                     limits_folders,
                 });
                 self.session_stream = Some(stream);
+                self.tick_store_check();
                 self.credentials.set_data_role(has_data_role, &self.staging);
                 self.want_inputs();
             }

@@ -49,6 +49,7 @@ impl Agent {
     fn handle_input(&mut self, input: Input) {
         match &input {
             Input::Cached { .. } => return self.update_cached_inputs(input),
+            Input::StagedOut { result: Err(_), .. } => self.check_health(),
             Input::PublishEnded { key, .. } => {
                 self.publishing.remove(key);
             }
@@ -77,7 +78,7 @@ impl Agent {
     /// Stores the result of a preparation, and tells the core.
     fn handle_prepared(&mut self, key: Key, result: Result<Ready, AttemptError>) {
         if result.is_err() {
-            self.check_disk_space();
+            self.check_health();
         }
 
         let node_report = match &result {

@@ -87,6 +87,13 @@ impl Agent {
             );
             let overlay = order.overlay.clone();
             order.disk = Some(Disk { overlay, ..disk });
+        } else {
+            // Without a sandbox the only limit is that the log must not fill the disk.
+            order.disk = Some(Disk {
+                logs: vec![order.stdout_path.clone(), order.stderr_path.clone()],
+                log_mib: u64::MAX,
+                ..Disk::default()
+            });
         }
 
         if let Some(server) = fork_server {

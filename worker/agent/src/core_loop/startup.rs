@@ -22,6 +22,7 @@ use crate::{
     environment::{BuildStep, Environments},
     event::Event,
     files,
+    health::Health,
     image::Images,
     isolation::{
         sandbox,
@@ -29,7 +30,7 @@ use crate::{
     },
     launch::{Launcher, fork_server, secrets::Secrets},
     logs::spools::Spools,
-    machine::{disks::Disks, headroom::Headroom, spot},
+    machine::{headroom::Headroom, spot},
     node::Programs,
     outage::progress::StagingTracker,
     session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord},
@@ -90,6 +91,8 @@ pub(super) fn open(
     let endpoint =
         credentials::Endpoint::new(secrets, stage.clone(), Arc::clone(&grid), events.clone());
 
+    let health = Health::start(&config, stage.clone()).context("can't start the health checks")?;
+
     let agent = Agent {
         credentials: TaskCredentials::new(&config, isolation.sandbox.as_ref(), endpoint),
         left_logs: logs::by_attempt(&leftovers),
@@ -101,7 +104,8 @@ pub(super) fn open(
         session_record: SessionRecord::read(&config.state_dir),
         uploads: None,
         task_logs: TaskLogs::start(&config, &staging),
-        disks: Disks::new(&[&config.state_dir, &config.scratch]),
+        health,
+        eviction: None,
         gpu_meters: Default::default(),
         headroom: Headroom::default(),
         prefetches: BTreeMap::new(),
@@ -260,7 +264,7 @@ impl Agent {
             })?;
         }
 
-        self.check_disk_space();
+        self.check_health();
         self.watch_gpus().context("can't watch the GPUs")?;
         self.step(self.stage.noted_large_inputs());
 

@@ -9,7 +9,7 @@ use std::{
 use proto::v1::{WorkerMessage, report_item::Item, worker_message::Message};
 use worker_core::Key;
 
-use super::{Agent, failed_files::FailedNode, startup::TASKS};
+use super::{Agent, failed_files::FailedNode, health::is_final_staging_failure, startup::TASKS};
 use crate::{
     attempt::{prefetch::Prefetch, record::Logs},
     event::Event,
@@ -29,7 +29,14 @@ impl Agent {
         quick: bool,
     ) {
         let works = self.works.clone();
-        let mut work = Box::pin(async move { works.follow(key, activity, work).await });
+        let store = self.health.store.clone();
+        let mut work = Box::pin(async move {
+            let event = works.follow(key, activity, work).await;
+            if is_final_staging_failure(&event) {
+                store.refresh().await;
+            }
+            event
+        });
 
         if quick {
             let _staging = self.staging.enter();

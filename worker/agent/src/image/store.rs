@@ -196,6 +196,12 @@ impl Store {
             remove(&evicted);
         }
     }
+
+    /// Deletes the entry that has been unused the longest, and returns whether there was one.
+    pub fn evict_one(&self) -> bool {
+        let evicted = lock(&self.contents).evict();
+        evicted.inspect(|folder| remove(folder)).is_some()
+    }
 }
 
 impl Contents {

@@ -46,6 +46,11 @@ impl Disks {
     }
 }
 
+/// Whether the disk of this directory has too little free to stop counting as full.
+pub fn is_short(place: &Path) -> bool {
+    statvfs(place).is_ok_and(|disk| lack(&disk, RECOVERY_FACTOR).is_some())
+}
+
 /// Describes what the disk lacks, with the thresholds multiplied by `times`.
 fn lack(disk: &StatVfs, times: u64) -> Option<String> {
     let least_bytes = MIN_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / MIN_SHARE);

@@ -1,5 +1,6 @@
 //! Requests to the object store: their clients, credentials and limits.
 
+pub mod access;
 pub mod connections;
 pub(super) mod direct;
 pub mod memory;

@@ -108,7 +108,7 @@ impl Attempt {
         let has_time_limit = self.limit.milliseconds > 0;
         // An order names the task's GPUs, which must be free by then.
         let has_gpus = self.resources.gpus > 0;
-        if has_time_limit || has_gpus || self.is_node {
+        if has_time_limit || has_gpus || self.is_node || self.fault.is_some() {
             return false;
         }
 
@@ -365,7 +365,9 @@ impl Core {
             return self.end_with(key, failure);
         }
 
-        self.report(key, Item::Returned(Returned {}));
+        let fault = attempt.fault.as_ref();
+        let need = fault.map(|fault| fault.need.clone()).unwrap_or_default();
+        self.report(key, Item::Returned(Returned { need }));
     }
 }
 

@@ -95,7 +95,7 @@ impl Core {
         }
         if attempt.can_be_returned(&exit) {
             attempt.known_to_keeper = false;
-            return self.report(key, Item::Returned(Returned {}));
+            return self.report(key, Item::Returned(Returned::default()));
         }
 
         attempt.explain_stall(&mut exit);
@@ -175,7 +175,7 @@ impl Core {
             Ok(manifest) => ended.manifest = Some(manifest),
             Err(failure) => {
                 ended.cause = failure.cause.into();
-                ended.retryable = failure.retryable;
+                ended.retryable = failure.retryable || self.has_fault(&key);
                 ended.detail = clip(failure.detail);
             }
         }
@@ -188,11 +188,18 @@ impl Core {
         let unproven = exit.unproven;
         let mut ended = end_of_process(exit, kill);
 
-        // A full disk or a faulty GPU can only be to blame if the process ended by itself.
+        if kill == Some(Cause::WorkerLost)
+            && let Some(attempt) = self.attempts.all.get(&key)
+        {
+            attempt.explain_stop(&mut ended);
+        }
+
+        // The machine can only be to blame if the process ended by itself.
         if kill.is_none() {
             ended = self.disks.blamed(ended);
             if let Some(attempt) = self.attempts.all.get(&key) {
                 ended = self.gpus.blamed(ended, &attempt.resources);
+                ended = attempt.blamed(ended);
             }
         }
 

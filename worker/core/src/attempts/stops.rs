@@ -58,6 +58,8 @@ impl Core {
     fn end_unknown_attempt(&mut self, key: Key, cause: Cause) {
         let attempt = Attempt {
             stage: AttemptState::Reported,
+            task: None,
+            fault: None,
             resources: Resources::default(),
             has_outputs: false,
             checkpoint: None,
@@ -77,7 +79,7 @@ impl Core {
     }
 
     /// Records the cause of a stop, and interrupts whatever the attempt is doing in its stage.
-    fn stop_attempt(&mut self, key: Key, cause: Cause, max_grace_ms: Option<u64>) {
+    pub(super) fn stop_attempt(&mut self, key: Key, cause: Cause, max_grace_ms: Option<u64>) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             return;
         };

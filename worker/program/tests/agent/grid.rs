@@ -281,6 +281,8 @@ impl Grid {
             .env("AWS_ACCESS_KEY_ID", S3_ACCESS_KEY)
             .env("AWS_SECRET_ACCESS_KEY", S3_SECRET_KEY)
             .env("AWS_REGION", "us-east-1")
+            // A worker without `s3_endpoint` must not send its logs and its health check to AWS.
+            .env("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:9")
             .envs(variables.iter().copied())
             .env("MILLGRID_LOG", "debug,h2=info,hyper_util=info,tower=info")
             .stderr(Stdio::from(

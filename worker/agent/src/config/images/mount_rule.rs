@@ -9,7 +9,7 @@ use crate::config::images::audience::Audience;
 /// One entry of `mounts`.
 #[derive(Debug, Clone)]
 pub struct MountRule {
-    name: String,
+    pub name: String,
     /// The path as the operator wrote it, by which jobs name it.
     pub path: PathBuf,
     /// The same without links.

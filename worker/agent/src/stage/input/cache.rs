@@ -207,6 +207,30 @@ impl Cache {
         }
     }
 
+    /// Evicts the unclaimed object that has been unused the longest. Returns whether that has freed any bytes.
+    pub fn evict_one(&self) -> bool {
+        let mut ledger = self.ledger();
+        let bytes_before = ledger.bytes;
+
+        self.shrink(&mut ledger, bytes_before.saturating_sub(1));
+        ledger.bytes < bytes_before
+    }
+
+    fn shrink(&self, ledger: &mut Ledger, max_bytes: u64) {
+        while ledger.bytes > max_bytes {
+            let oldest = ledger
+                .by_use
+                .iter()
+                .find(|(_, name)| !ledger.locks.contains_key(name));
+            let Some((_, name)) = oldest.cloned() else {
+                return;
+            };
+            if let Err(error) = self.discard(ledger, &name) {
+                tracing::warn!(%error, name, "cannot remove a cached object");
+            }
+        }
+    }
+
     fn discard(&self, ledger: &mut Ledger, name: &str) -> io::Result<()> {
         ledger.remove(name);
         fs::remove_file(self.path(name, ledger.synced.remove(name)))
@@ -290,18 +314,7 @@ impl Claim<'_> {
     pub fn reserve(&self, size: u64) {
         let mut ledger = self.cache.ledger();
         ledger.insert(&self.name, size, SystemTime::now());
-        while ledger.bytes > self.cache.limit {
-            let oldest = ledger
-                .by_use
-                .iter()
-                .find(|(_, name)| !ledger.locks.contains_key(name));
-            let Some((_, name)) = oldest.cloned() else {
-                return;
-            };
-            if let Err(error) = self.cache.discard(&mut ledger, &name) {
-                tracing::warn!(%error, name, "cannot remove a cached object");
-            }
-        }
+        self.cache.shrink(&mut ledger, self.cache.limit);
     }
 
     /// Moves a complete download into the cache, read-only and with its execute bits; returns its path.

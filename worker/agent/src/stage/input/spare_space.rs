@@ -40,6 +40,11 @@ impl Stage {
         (free_bytes / FREE_SPACE_DIVISOR).min(self.inner.cache.limit / 2)
     }
 
+    /// Evicts a cached object, and returns whether there was one.
+    pub fn evict_one(&self) -> bool {
+        self.inner.cache.evict_one()
+    }
+
     /// The size of the cached objects.
     pub fn cached_bytes(&self) -> u64 {
         self.inner.cache.bytes()

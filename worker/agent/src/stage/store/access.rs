@@ -1,0 +1,64 @@
+//! Asks S3 whether it accepts the worker's own credentials.
+
+use std::error::Error;
+
+use aws_sdk_s3::{
+    Client,
+    config::http::HttpResponse,
+    error::{ProvideErrorMetadata, SdkError},
+};
+use millgrid_aws::objects::Denial;
+
+use super::object::ObjectUrl;
+use crate::stage::{
+    Stage,
+    failure::{S3ErrorKind, describe, trouble},
+};
+
+/// The reason why the worker can't use S3.
+#[derive(Debug, thiserror::Error)]
+pub enum AccessError {
+    #[error("S3 refuses the worker's key or role: {0}")]
+    Denied(Denial),
+    #[error("the worker has long had no answer from S3: {cause}")]
+    Away { cause: String },
+}
+
+impl Stage {
+    /// Tries once whether the worker may write logs. It doesn't queue behind the requests of tasks.
+    pub async fn check_access(&self, grid_prefix: &str) -> Result<(), AccessError> {
+        let url = format!("{grid_prefix}{}", log_format::copies::probe_key());
+        let Ok(ObjectUrl { bucket, key }) = ObjectUrl::parse(&url) else {
+            return Ok(());
+        };
+        let buckets = self.own_buckets().await;
+
+        // Deleting a missing key leaves no object. A worker can do without that permission, so a write has the last word.
+        let delete = |client: Client| client.delete_object().bucket(&bucket).key(&key).send();
+        let deleted = judge(buckets.send(&bucket, delete).await);
+        if !matches!(deleted, Err(AccessError::Denied(_))) {
+            return deleted;
+        }
+
+        let put = |client: Client| client.put_object().bucket(&bucket).key(&key).send();
+        judge(buckets.send(&bucket, put).await)
+    }
+}
+
+/// Any answer but a denial passes. That includes throttling, which jobs can cause.
+fn judge<T, E>(answer: Result<T, SdkError<E, HttpResponse>>) -> Result<(), AccessError>
+where
+    E: ProvideErrorMetadata + Error + 'static,
+{
+    let Err(error) = answer else {
+        return Ok(());
+    };
+
+    match trouble(&error) {
+        S3ErrorKind::Denied => Err(AccessError::Denied(Denial::of(&error))),
+        _ if error.as_service_error().is_some() => Ok(()),
+        _ => Err(AccessError::Away {
+            cause: describe(&error),
+        }),
+    }
+}
