@@ -5,6 +5,7 @@ mod backups;
 mod disks;
 mod route;
 mod store;
+mod workers;
 
 use std::{
     net::SocketAddr,
@@ -14,7 +15,7 @@ use std::{
 use cli_base::{
     connection::{context::Context, s3::Location},
     failure::Failure,
-    grammar::{duration, words::Word},
+    grammar::duration,
     view::{
         cluster::Destination,
         finding::{Finding, Judgement},
@@ -23,7 +24,7 @@ use cli_base::{
 };
 use futures::future::join_all;
 use proto::v1::{
-    ClusterStatus, GetCallerRequest, GetClusterStatusRequest, GetMemberRequest, Member, WorkerState,
+    ClusterStatus, GetCallerRequest, GetClusterStatusRequest, GetMemberRequest, Member,
 };
 use tokio::{
     net::{TcpStream, lookup_host},
@@ -355,7 +356,7 @@ async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
     }
 
     if let Ok(workers) = grid.workers().all().await {
-        findings.push(self::workers(&workers));
+        findings.extend(workers::findings(&workers));
     }
     findings.extend(backups::finding(&grid, &status.unwrap_or_default()).await);
     Ok(findings)
@@ -464,42 +465,6 @@ fn versions(status: &ClusterStatus) -> Option<Finding> {
         each.join(", "),
         "finish the upgrade, one coordinator at a time",
     ))
-}
-
-fn workers(workers: &[proto::v1::Worker]) -> Finding {
-    let ready = workers
-        .iter()
-        .filter(|worker| worker.state() == WorkerState::Ready)
-        .count();
-    let others = workers
-        .iter()
-        .filter(|worker| worker.state() != WorkerState::Ready);
-    let others: Vec<String> = others
-        .map(|worker| {
-            format!(
-                "{} {}",
-                worker.name,
-                worker.state().word().unwrap_or_default()
-            )
-        })
-        .take(5)
-        .collect();
-    let detail = format!("{ready} of {} are ready", workers.len());
-    if workers.is_empty() {
-        return Finding::doubtful(
-            "workers",
-            "there are none",
-            "this is fine if a pool starts them on demand; see `millgrid pool ls`",
-        );
-    }
-    match others.is_empty() {
-        true => Finding::good("workers", detail),
-        false => Finding::doubtful(
-            "workers",
-            format!("{detail}; {}", others.join(", ")),
-            "see `millgrid worker ls`",
-        ),
-    }
 }
 
 #[cfg(test)]

@@ -165,7 +165,10 @@ impl Members {
                 // A worker with a full disk counts as joined; it reports the problem itself.
                 matches!(
                     worker.state(),
-                    WorkerState::Ready | WorkerState::DiskFull | WorkerState::GpuFault
+                    WorkerState::Ready
+                        | WorkerState::DiskFull
+                        | WorkerState::GpuFault
+                        | WorkerState::Unhealthy
                 )
             });
             Some(ready.collect())

@@ -25,7 +25,7 @@ pub fn on_stdout() -> bool {
 /// The place in the terminal's palette for a state of a job, task, queue or worker; none for ordinary ones.
 pub fn of_state(state: &str) -> Option<u8> {
     match state {
-        "failed" | "silent" | "disk_full" | "gpu_fault" | "quarantined" => Some(RED),
+        "failed" | "silent" | "disk_full" | "gpu_fault" | "unhealthy" | "quarantined" => Some(RED),
         "succeeded" => Some(BLUE),
         "running" | "leased" | "started" => Some(CYAN),
         "cancelled" | "skipped" | "paused" | "draining" | "drained" | "cordoned" => Some(YELLOW),

@@ -19,8 +19,9 @@ use futures::future::join_all;
 use proto::{
     constraint::WORKER_LABEL,
     v1::{
-        CancelJobRequest, Cause, Constraint, Input, JobSpec, JobState, ListProgressRequest,
-        ListTasksRequest, Output, RemoveJobRequest, Resources, SubmitJobRequest, WorkerState,
+        CancelJobRequest, Cause, Constraint, FaultKind, GetWorkerRequest, Input, JobSpec, JobState,
+        ListProgressRequest, ListTasksRequest, Output, RemoveJobRequest, Resources,
+        SubmitJobRequest, Worker, WorkerState,
     },
 };
 use tokio::time::{Instant, sleep};
@@ -69,7 +70,8 @@ pub async fn findings(context: &Context, prefix: &Location) -> Vec<Finding> {
 async fn on_workers(context: &Context, probe: &mut Probe<'_>) -> Option<Finding> {
     let grid = context.grid().ok()?;
     let mut workers = briefly(&grid).workers().all().await.ok()?;
-    workers.retain(|worker| worker.state() == WorkerState::Ready);
+    workers
+        .retain(|worker| worker.state() == WorkerState::Ready || reported_fault(worker).is_some());
     if workers.is_empty() {
         return Some(Finding::doubtful(
             NAME,
@@ -90,12 +92,34 @@ async fn on_workers(context: &Context, probe: &mut Probe<'_>) -> Option<Finding>
             queue: context.config.queue.clone().unwrap_or_default(),
             ..copy_job(&worker.name, &sample, &copy)
         };
-        jobs.push(run_job(&grid, spec));
+        jobs.push(check_worker(&grid, worker, spec));
     }
     let verdicts = join_all(jobs).await;
 
     let names = workers.iter().map(|worker| worker.name.as_str());
     Some(judge(names.zip(verdicts).collect(), ready_count))
+}
+
+/// A worker that reports a fault of S3 gets no such job. It may first notice the fault through this one.
+async fn check_worker(grid: &client::Grid, worker: &Worker, spec: JobSpec) -> Verdict {
+    if let Some(verdict) = reported_fault(worker) {
+        return verdict;
+    }
+
+    let verdict = run_job(grid, spec).await;
+    let request = GetWorkerRequest {
+        name: worker.name.clone(),
+    };
+    let after = briefly(grid).workers().get(request).await.ok();
+    after.as_ref().and_then(reported_fault).unwrap_or(verdict)
+}
+
+fn reported_fault(worker: &Worker) -> Option<Verdict> {
+    let fault = worker
+        .faults
+        .iter()
+        .find(|fault| fault.kind() == FaultKind::S3)?;
+    Some(Verdict::Fails(fault.reason.clone()))
 }
 
 /// A job that reads `sample` on this worker, and publishes `copy`. That has two parts, for which a store may need more

@@ -1,5 +1,6 @@
 // A worker's state and reservations, as its pages show them.
 
+import { FaultKind } from "@proto/sessions_pb";
 import { type Worker, WorkerState } from "@proto/workers_pb";
 import { capitalized, count, cpus, DASH, mebibytes, words } from "../../format";
 import { Badge, type Tone } from "../../parts/badges";
@@ -31,7 +32,10 @@ export function ResourceMeter({ worker, resource }: { worker: Worker; resource: 
   );
 }
 
-export function stateMark({ state, running }: Worker): { tone: Tone; icon?: IconName; text: string } {
+export function stateMark(worker: Worker): { tone: Tone; icon?: IconName; text: string } {
+  const { state, running } = worker;
+  if (state === WorkerState.READY && worker.faults.some((fault) => fault.kind === FaultKind.PROCESS))
+    return { tone: "warning", icon: "failed", text: "Stuck process" };
   if (state === WorkerState.READY)
     return running > 0n ? { tone: "running", text: "Busy" } : { tone: "queued", text: "Idle" };
   const text = capitalized(words(WorkerState, state));

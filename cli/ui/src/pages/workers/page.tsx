@@ -52,7 +52,7 @@ function Workers({ all, cut }: { all: Worker[]; cut: boolean }) {
         <Stat
           name="Workers"
           value={count(workers.length)}
-          note={unready > 0 ? `${count(unready)} not taking tasks` : undefined}
+          note={unready > 0 ? `${count(unready)} not ready` : undefined}
         />
         <Stat name="Tasks" value={count(workers.reduce((sum, worker) => sum + worker.running, 0n))} />
         {resources.map((resource) => {
@@ -101,7 +101,9 @@ function WorkerTable({ workers, resources }: { workers: Worker[]; resources: Res
       <a class="row-link cut" href={link(worker)}>
         {worker.name}
       </a>
-      <span class="muted cut">{worker.reason}</span>
+      <span class="muted cut" title={worker.reason}>
+        {worker.reason}
+      </span>
     </div>
   );
   const machine = ({ labels }: Worker) =>
