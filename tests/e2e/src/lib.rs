@@ -31,6 +31,7 @@ mod wait;
 pub use bucket::Bucket;
 pub use cluster::{Cluster, NetworkMode};
 pub use command_line::{COORDINATORS, CommandLine};
+pub use disk::Disk;
 pub use document::{check_fields, text, whole};
 pub use event_bridge::{EventBridge, Received};
 pub use grid::{Grid, Options, Test};

@@ -34,6 +34,7 @@ impl World {
             return self.after(next_us, Event::Fault);
         }
         self.maybe_break_gpu();
+        self.maybe_fail_health_check();
         let member = self.random.below(3) as usize;
         let worker = self.random.below(self.workers.len() as u64) as usize;
         let brief_us = 100_000 + self.random.skewed(8_000_000);

@@ -58,6 +58,8 @@ pub(crate) struct Worker {
     pub(crate) prefetches: BTreeSet<Key>,
     /// The grants that wait until a process ends: a planted bug.
     pub(crate) parked: Vec<Grant>,
+    /// The health checks that fail. The agent learns of them before it next acts.
+    pub(crate) faults: Vec<worker_core::Fault>,
     /// What is wrong with the machine's GPUs; empty: nothing.
     pub(crate) gpu_fault: &'static str,
 }
@@ -105,6 +107,7 @@ impl Worker {
             scratch: Scratch::default(),
             prefetches: BTreeSet::new(),
             parked: Vec::new(),
+            faults: Vec::new(),
             gpu_fault: "",
         }
     }
@@ -231,7 +234,11 @@ impl Worker {
         let now_ms = self.now_ms(now_us);
         self.agent
             .as_mut()
-            .map(|agent| agent.effects(now_ms))
+            .map(|agent| {
+                let faults = self.faults.clone();
+                agent.step(Input::Faults { faults }, now_ms, wall(now_us));
+                agent.effects(now_ms)
+            })
             .unwrap_or_default()
     }
 }

@@ -12,6 +12,7 @@ mod parking;
 mod script;
 mod spending;
 mod stalls;
+mod unhealthy;
 mod watch;
 mod workers;
 
@@ -176,6 +177,9 @@ pub(crate) enum Event {
     RightClock {
         member: usize,
     },
+    Recovered {
+        worker: usize,
+    },
     GpuRepaired {
         worker: usize,
     },
@@ -220,6 +224,8 @@ pub struct World {
     has_features: bool,
     /// Whether this seed has priced pools, budgets and job definitions.
     has_spending: bool,
+    /// Present if health checks fail in this seed.
+    health_random: Option<Random>,
     /// Whether workers have GPUs, which tasks ask for and faults break.
     has_gpus: bool,
     /// Set while a scenario kills the leaders that fire slots.
@@ -281,6 +287,7 @@ impl World {
             clients,
             has_extras,
             stalled: extras::stalled_in(seed),
+            health_random: unhealthy::random_of(seed, plant),
             has_spending,
             has_features,
             ..Self::of(random, members, workers, workload, plant)
@@ -355,6 +362,7 @@ impl World {
             refusal: None,
             has_features: false,
             has_spending: false,
+            health_random: None,
             has_gpus: false,
             ambush: None,
             is_audited: false,
@@ -548,6 +556,7 @@ impl World {
             | Event::TurnOn { .. }
             | Event::QuickDisk { .. }
             | Event::RightClock { .. }
+            | Event::Recovered { .. }
             | Event::GpuRepaired { .. }
             | Event::Heal
             | Event::Calm
@@ -748,6 +757,7 @@ impl World {
             Event::TurnOn { worker } => self.turn_on(worker),
             Event::QuickDisk { member } => self.members[member].sync_us = 1_000,
             Event::RightClock { member } => self.members[member].clock_off_ms = 0,
+            Event::Recovered { worker } => self.set_faults(worker, Vec::new()),
             Event::GpuRepaired { worker } => self.set_gpu_fault(worker, ""),
             Event::Heal => self.network.heal(),
             Event::Calm => {

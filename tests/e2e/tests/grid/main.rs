@@ -56,6 +56,7 @@ mod needs;
 mod nodes;
 mod operations;
 mod outages;
+mod unhealthy;
 // Only programs with debug assertions have the planted panics.
 #[cfg(debug_assertions)]
 mod panics;

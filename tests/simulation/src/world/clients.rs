@@ -47,6 +47,7 @@ impl World {
             self.add_features(client);
             self.add_extras(client);
             self.add_spending(client);
+            self.add_share(client);
             self.add_gpus(client);
             // A retry counts from the moment of its request: an answer that got lost doesn't undo it.
             if let Some(call_request::Request::RetryJob(request)) = self.clients[client]

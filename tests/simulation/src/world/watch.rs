@@ -158,6 +158,7 @@ impl World {
             && !paused
             && connected
             && accepts
+            && one.faults.is_empty()
             && one.gpu_fault.is_empty()
             && self.network.reaches_all_members(worker)
     }

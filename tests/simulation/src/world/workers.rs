@@ -169,6 +169,7 @@ impl World {
             Wanted::Prefetch { task, .. } => self.prefetch(worker, task.key),
             Wanted::DropPrefetch { key } => _ = self.workers[worker].prefetches.remove(&key),
             Wanted::Prepare { task } | Wanted::PrepareAfterCleanup { task } => {
+                self.check_health_of_start(worker, &task);
                 let is_prefetched = self.workers[worker].prefetches.remove(&task.key);
                 self.figures.used_hints += u64::from(is_prefetched);
 

@@ -1,0 +1,39 @@
+//! A worker whose `health_command` fails. The other checks are tested in `soak/unhealthy.rs`.
+
+use std::fs;
+
+use e2e::{CommandLine, Grid, Machine, Options, text, until};
+
+use crate::SHORT_TIMEOUT;
+
+#[test]
+fn a_worker_gets_no_tasks_while_its_health_command_fails() {
+    let grid = Grid::start(Options {
+        workers: 0,
+        ..Options::default()
+    });
+    let repaired = grid.file("repaired");
+
+    // Pools of containers set keys through variables, where this command looks like a list.
+    let command = format!("[ -e {} ]", repaired.display());
+    let variables = vec![("MILLGRID_WORKER_HEALTH_COMMAND", command)];
+    let job = grid.submit(&["--at-most-once", "--", "true"]);
+    let _machine =
+        Machine::start_with_variables(&grid, "sick", "health_interval = '1s'", variables);
+
+    let reason = "`health_command` fails: exit status: 1";
+    for arguments in [
+        &["worker", "ls"][..],
+        &["explain", &job.to_string()],
+        &["doctor"],
+    ] {
+        until(arguments[0], SHORT_TIMEOUT, || {
+            grid.millgrid(arguments).stdout.contains(reason)
+        });
+    }
+    assert_eq!(text(&grid.worker("sick"), "state"), "unhealthy");
+
+    fs::write(repaired, "").unwrap();
+    grid.succeeds(job, SHORT_TIMEOUT);
+    assert_eq!(text(&grid.worker("sick"), "state"), "ready");
+}
