@@ -23,6 +23,14 @@ locals {
       metric = "CertificateLeft", statistic = "Minimum", comparison = "LessThanThreshold", threshold = var.alarms.certificate_days * 86400, minutes = 3
       advice = "The certificate of a coordinator, its issuer or the root ends within ${var.alarms.certificate_days} days. See docs/operate/certificates.md."
     }
+    workers-unhealthy = {
+      metric = "WorkersUnhealthy", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = 0, minutes = 15
+      advice = "For 15 minutes, a worker has been unhealthy or had a full disk or a faulty GPU. `millgrid worker ls` says why; see docs/operate/troubleshooting.md."
+    }
+    unkillable-process = {
+      metric = "WorkersWithUnkillableProcess", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = 0, minutes = 1
+      advice = "A task's process has outlived SIGKILL, so the task can't end. `millgrid worker ls` names the process; see docs/operate/troubleshooting.md."
+    }
     backup-age = {
       metric = "BackupAge", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.backup_age_minutes * 60, minutes = 3
       advice = "Changes have been waiting for a backup for over ${var.alarms.backup_age_minutes} minutes. Run `millgrid doctor`, and see docs/operate/backup.md."

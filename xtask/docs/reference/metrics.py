@@ -34,6 +34,8 @@ With `cloudwatch_grid` set, coordinators publish these to the namespace `Millgri
 | `OldestWaitingTask` | the leader | Seconds since the oldest waiting task was submitted. |
 | `StateMemory` | the leader | Percent of the state's memory limit that is used or reserved. |
 | `PoolStuck` | the leader | Seconds for which a pool has been unable to grow or shrink. |
+| `WorkersUnhealthy` | the leader | Workers in service that are unhealthy, or have a full disk or a faulty GPU. |
+| `WorkersWithUnkillableProcess` | the leader | Workers with a process that has outlived SIGKILL. |
 | `TasksQueued` | the leader | Tasks that are waiting or queued. |
 | `TasksRunning` | the leader | Tasks that are leased or running. |
 
