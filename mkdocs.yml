@@ -128,6 +128,7 @@ nav:
       - operate/backup.md
       - operate/panics.md
       - operate/certificates.md
+      - operate/worker-health.md
       - operate/troubleshooting.md
   - Reference:
       - reference/cli.md
@@ -151,6 +152,7 @@ nav:
       - design/schedules.md
       - design/overload.md
       - design/sessions.md
+      - design/worker-health.md
       - design/external-services.md
       - design/task-supervision.md
       - design/isolation.md
