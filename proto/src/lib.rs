@@ -23,6 +23,7 @@ pub mod constraint;
 mod destination;
 pub mod entry;
 mod error_reason;
+pub mod faults;
 pub mod folders;
 pub mod gang;
 pub mod grant;
@@ -49,8 +50,8 @@ pub mod template;
 mod transience;
 pub mod web;
 pub mod wire;
-pub mod workers;
 mod worker_failures;
+pub mod workers;
 
 /// The public API.
 pub mod v1 {

@@ -35,6 +35,7 @@ impl World {
         }
         self.maybe_reduce_worker();
         self.maybe_break_gpu();
+        self.maybe_fail_health_check();
         let member = self.random.below(3) as usize;
         let worker = self.random.below(self.workers.len() as u64) as usize;
         let brief_us = 100_000 + self.random.skewed(8_000_000);

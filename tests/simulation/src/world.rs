@@ -15,6 +15,7 @@ mod script;
 mod sick_disks;
 mod spending;
 mod stalls;
+mod unhealthy;
 mod watch;
 mod workers;
 
@@ -180,6 +181,9 @@ pub(crate) enum Event {
     RightClock {
         member: usize,
     },
+    Recovered {
+        worker: usize,
+    },
     GpuRepaired {
         worker: usize,
     },
@@ -231,6 +235,8 @@ pub struct World {
     has_features: bool,
     /// Whether this seed has priced pools, budgets and job definitions.
     has_spending: bool,
+    /// Present if health checks fail in this seed.
+    health_random: Option<Random>,
     /// Whether workers have GPUs, which tasks ask for and faults break.
     has_gpus: bool,
     pub(crate) defects: Vec<Defect>,
@@ -295,6 +301,7 @@ impl World {
             has_restarts: restarts::are_in(seed, plant),
             stalled: extras::stalled_in(seed),
             sick_disks: SickDisks::of(seed, plant),
+            health_random: unhealthy::random_of(seed, plant),
             has_spending,
             has_features,
             ..Self::of(random, members, workers, workload, plant)
@@ -380,6 +387,7 @@ impl World {
             refusal: None,
             has_features: false,
             has_spending: false,
+            health_random: None,
             has_gpus: false,
             defects: Vec::new(),
             ambush: None,
@@ -577,6 +585,7 @@ impl World {
             | Event::TurnOn { .. }
             | Event::QuickDisk { .. }
             | Event::RightClock { .. }
+            | Event::Recovered { .. }
             | Event::GpuRepaired { .. }
             | Event::Heal
             | Event::WorkerRestored { .. }
@@ -778,6 +787,7 @@ impl World {
             Event::TurnOn { worker } => self.turn_on(worker),
             Event::QuickDisk { member } => self.members[member].sync_us = 1_000,
             Event::RightClock { member } => self.members[member].clock_off_ms = 0,
+            Event::Recovered { worker } => self.set_faults(worker, Vec::new()),
             Event::GpuRepaired { worker } => self.set_gpu_fault(worker, ""),
             Event::Heal => self.network.heal(),
             Event::WorkerRestored { worker } => self.reconfigure(worker, false),

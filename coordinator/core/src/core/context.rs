@@ -333,6 +333,7 @@ impl Context {
             self.measure_oldest_wait();
             self.figures.paused_workers = self.state.paused_worker_count();
             self.measure_budgets();
+            self.figures.worker_faults = self.state.fault_counts();
         }
     }
 

@@ -44,6 +44,7 @@ mod stalls;
 mod streams;
 mod task_calls;
 mod terminals;
+mod unhealthy;
 mod users;
 mod watches;
 mod workers;

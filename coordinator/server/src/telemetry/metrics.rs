@@ -1,6 +1,7 @@
 //! The coordinator's metrics, as OpenMetrics. Base units; no job, task or worker is a label.
 
 mod outboxes;
+mod worker_faults;
 mod workers;
 
 use std::{
@@ -16,10 +17,9 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
     registry::{Registry, Unit},
 };
-
-use self::{outboxes::OutboxMetrics, workers::WorkerMetrics};
 use replication::DiskState;
 
+use self::{outboxes::OutboxMetrics, worker_faults::WorkerFaultMetrics, workers::WorkerMetrics};
 use super::outbox::{Destination, Health};
 use crate::cluster::member::{Member, Running};
 
@@ -36,6 +36,7 @@ pub struct Metrics {
     lost_cpu_seconds: Total,
     outboxes: OutboxMetrics,
     workers: WorkerMetrics,
+    worker_faults: WorkerFaultMetrics,
     scraped: Vec<Scraped>,
 }
 
@@ -405,6 +406,7 @@ impl Default for Metrics {
         Self {
             outboxes: OutboxMetrics::register(&mut registry),
             workers: WorkerMetrics::register(&mut registry),
+            worker_faults: WorkerFaultMetrics::register(&mut registry),
             registry,
             log_sync,
             snapshot,
@@ -442,6 +444,7 @@ impl Metrics {
 
     /// The text that is scraped.
     pub fn render(&self, member: &Member) -> String {
+        self.worker_faults.update(member);
         for (certificate, expires_s) in expiries(member) {
             self.expiries
                 .get_or_create(&[("certificate", certificate)])

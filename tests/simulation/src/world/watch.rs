@@ -156,6 +156,7 @@ impl World {
             && connected
             && !one.lacks_sandbox
             && accepts
+            && one.faults.is_empty()
             && one.gpu_fault.is_empty()
             && self.network.reaches_all_members(worker)
     }
