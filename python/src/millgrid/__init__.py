@@ -75,7 +75,7 @@ from ._views import (
     Worker,
 )
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 __all__ = [
     "AlreadyExists",
