@@ -76,7 +76,7 @@ from ._views import (
 )
 from ._worker_failures import WorkerFailures
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 __all__ = [
     "AlreadyExists",
