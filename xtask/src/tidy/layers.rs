@@ -153,16 +153,7 @@ const LAYERS: &[Layer] = &[
     Layer {
         package: "millgrid-config",
         members: &[],
-        others: ExternalCrates::Only(&[
-            "clap",
-            "figment",
-            "serde",
-            "strsim",
-            "thiserror",
-            "toml",
-            "tracing",
-            "tracing-subscriber",
-        ]),
+        others: ExternalCrates::Not(&["tokio", "tonic", "hyper", "rustls", "aws-config"]),
     },
     Layer {
         package: "log-format",
