@@ -1,7 +1,8 @@
 //! Drains machines that stay unhealthy, which their pool then replaces.
 //!
 //! A share or S3 can fail for all machines at once, and new ones would fare no better. A pool therefore drains one machine
-//! at a time, and only while most are healthy. Otherwise it also stops growing.
+//! at a time, and only while most are healthy, unless the machine's own disk has failed. It also pauses its growth when new
+//! machines are unhealthy too.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,8 @@ use crate::core::context::Context;
 
 /// The time in which a new worker's checks find a hung share, with the default timeout.
 const FIRST_CHECKS_MS: u64 = 60_000;
+/// The time from the start of a machine that was unhealthy too until the pool tries again.
+const REST_MS: u64 = 3 * RECOVERY_MS;
 const REST_REASON: &str = "half or more of its machines are unhealthy; see `millgrid worker ls`";
 
 /// What this leader has seen of unhealthy machines. A new leader starts the clocks again.
@@ -23,16 +26,20 @@ const REST_REASON: &str = "half or more of its machines are unhealthy; see `mill
 pub(super) struct Unhealthy {
     /// By machine: the local time from which it may be drained.
     due_ms: BTreeMap<String, u64>,
+    /// By pool: the local time of its last drain.
+    drained_ms: BTreeMap<String, u64>,
 }
 
 impl Unhealthy {
     pub fn review(&mut self, context: &mut Context, needs: &mut Needs, looks: &[PoolEvaluation]) {
         let now_ms = context.now_ms();
         let before = std::mem::take(&mut self.due_ms);
+        self.drained_ms
+            .retain(|_, at_ms| now_ms < *at_ms + RECOVERY_MS);
 
         for look in looks {
             // A cordoned machine is in an operator's hands.
-            let (unhealthy, healthy): (Vec<_>, Vec<_>) = look
+            let (mut unhealthy, healthy): (Vec<_>, Vec<_>) = look
                 .kept()
                 .filter(|machine| machine.session.is_some() && !machine.is_cordoned)
                 .partition(|machine| machine.unhealthy.is_some());
@@ -45,14 +52,11 @@ impl Unhealthy {
                 self.due_ms.insert(machine.name.clone(), due_ms);
             }
 
-            if healthy.len() > unhealthy.len() {
-                needs.end_rests(&look.name, REST_REASON);
-                self.drain_one(context, needs, look, &unhealthy);
-            } else if would_new_machines_idle(&unhealthy) {
-                for group in &look.terms.groups {
-                    needs.extend_rest(&look.name, &group.name, now_ms + RECOVERY_MS, REST_REASON);
-                }
-            }
+            pause_growth(context, needs, look, &unhealthy, &healthy);
+
+            let are_most_healthy = healthy.len() > unhealthy.len();
+            unhealthy.retain(|machine| are_most_healthy || machine.has_disk_fault);
+            self.drain_one(context, needs, look, &unhealthy);
         }
     }
 
@@ -65,12 +69,18 @@ impl Unhealthy {
         unhealthy: &[&MachineView],
     ) {
         let now_ms = context.now_ms();
-        if unhealthy.iter().any(|machine| machine.draining) {
+
+        // A task that hangs can keep a machine draining for ever, so only a recent drain counts.
+        if let Some(drained_ms) = self.drained_ms.get(&look.name)
+            && unhealthy.iter().any(|machine| machine.draining)
+        {
+            needs.wake_mut().at(drained_ms + RECOVERY_MS);
             return self.postpone(unhealthy, now_ms + look.terms.boot_ms + FIRST_CHECKS_MS);
         }
 
         let due_ms = |machine: &MachineView| self.due_ms[&machine.name];
-        let Some(machine) = unhealthy.iter().min_by_key(|machine| due_ms(machine)) else {
+        let undrained = unhealthy.iter().filter(|machine| !machine.draining);
+        let Some(machine) = undrained.min_by_key(|machine| due_ms(machine)) else {
             return;
         };
         if now_ms < due_ms(machine) {
@@ -80,6 +90,7 @@ impl Unhealthy {
         let reason = machine.unhealthy.as_deref().unwrap_or_default();
         let why = format!("unhealthy for {} minutes: {reason}", RECOVERY_MS / 60_000);
         drain(context, needs, look, machine, &why);
+        self.drained_ms.insert(look.name.clone(), now_ms);
     }
 
     /// Keeps these machines until the successor of a drained one has had the time to start and to check itself.
@@ -92,7 +103,34 @@ impl Unhealthy {
     }
 }
 
-/// One unhealthy machine may be bad luck, and busy ones show that the waiting tasks don't need what has failed.
-fn would_new_machines_idle(unhealthy: &[&MachineView]) -> bool {
-    unhealthy.len() > 1 && unhealthy.iter().any(|machine| machine.idle)
+/// Keeps a pool from growing while new machines are likely to be unhealthy and idle.
+fn pause_growth(
+    context: &Context,
+    needs: &mut Needs,
+    look: &PoolEvaluation,
+    unhealthy: &[&MachineView],
+    healthy: &[&MachineView],
+) {
+    let newest_ms =
+        |machines: &[&MachineView]| machines.iter().map(|machine| machine.since_ms).max();
+    if healthy.len() > unhealthy.len() || newest_ms(healthy) > newest_ms(unhealthy) {
+        return needs.end_rests(&look.name, REST_REASON);
+    }
+
+    // One unhealthy machine may be bad luck, and busy ones show that the waiting tasks don't need what has failed.
+    let would_idle = unhealthy.len() > 1 && unhealthy.iter().any(|machine| machine.idle);
+    let retry_ms = newest_ms(unhealthy).unwrap_or(0) + REST_MS;
+    let left_ms = retry_ms.saturating_sub(context.log_ms());
+    if !would_idle || left_ms == 0 {
+        return;
+    }
+
+    for group in &look.terms.groups {
+        needs.extend_rest(
+            &look.name,
+            &group.name,
+            context.now_ms() + left_ms,
+            REST_REASON,
+        );
+    }
 }

@@ -21,6 +21,7 @@ struct Pool {
     /// The stream of each machine's worker.
     calls: BTreeMap<String, u64>,
     started: u64,
+    kind: FaultKind,
     stopped: Vec<String>,
 }
 
@@ -42,6 +43,7 @@ impl Pool {
             harness,
             calls: BTreeMap::new(),
             started: 0,
+            kind: FaultKind::Command,
             stopped: Vec::new(),
         }
     }
@@ -50,7 +52,7 @@ impl Pool {
     fn pass(&mut self, seconds: u64, unhealthy: &[&str]) {
         for _ in 0..seconds / STEP_S {
             for (name, call) in &self.calls {
-                let fault = WorkerFault::new(FaultKind::Command, "it fails".to_owned());
+                let fault = WorkerFault::new(self.kind, "it fails".to_owned());
                 renew(
                     &mut self.harness,
                     *call,
@@ -117,12 +119,50 @@ fn a_pool_that_is_mostly_unhealthy_neither_replaces_nor_grows_until_it_recovers(
 
     pool.pass(20, &most);
     pools::submit(&mut pool.harness, 50);
-    pool.pass(1_300, &most);
+    pool.pass(700, &most);
     assert!(pool.stopped.is_empty(), "{:?}", pool.stopped);
     assert_eq!(pool.started, 3);
 
     pool.pass(20, &[]);
     assert!(pool.started > 3);
+}
+
+#[test]
+fn a_pool_without_a_healthy_machine_tries_again_after_half_an_hour() {
+    let mut pool = Pool::new(2);
+    let all = ["cpu-1", "cpu-2"];
+
+    pool.pass(1_700, &all);
+    pools::submit(&mut pool.harness, 2);
+    pool.pass(50, &all);
+    assert_eq!(pool.started, 2);
+
+    pool.pass(100, &all);
+    assert!(pool.started > 2);
+}
+
+#[test]
+fn a_failed_disk_needs_no_healthy_majority() {
+    let mut pool = Pool::new(1);
+    pool.kind = FaultKind::Disk;
+
+    pool.pass(650, &["cpu-1"]);
+    assert_eq!(pool.stopped, ["cpu-1"]);
+}
+
+#[test]
+fn a_drain_that_never_ends_delays_the_next_only_for_a_while() {
+    let mut pool = Pool::new(5);
+    let two = ["cpu-1", "cpu-2"];
+    let second = |pool: &Pool| pool.harness.core.state().worker("cpu-2").unwrap().state();
+
+    pool.pass(10, &[]);
+    pools::submit(&mut pool.harness, 5);
+    pool.pass(1_100, &two);
+    assert_eq!(second(&pool), WorkerState::Unhealthy);
+
+    pool.pass(300, &two);
+    assert_eq!(second(&pool), WorkerState::Draining);
 }
 
 #[test]

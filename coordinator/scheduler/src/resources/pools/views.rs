@@ -43,6 +43,8 @@ pub struct MachineView {
     pub gpu_fault: Option<Arc<str>>,
     /// The reason why the machine's worker is unhealthy, if it is.
     pub unhealthy: Option<String>,
+    /// One of the machine's own disks has a fault.
+    pub has_disk_fault: bool,
     /// An operator has cordoned the machine's worker.
     pub is_cordoned: bool,
 }
@@ -221,6 +223,8 @@ impl State {
                 unhealthy: living
                     .and_then(|session| session.descriptor.unhealthy_reason())
                     .map(str::to_owned),
+                has_disk_fault: living
+                    .is_some_and(|session| session.descriptor.has_fault(v1::FaultKind::Disk)),
                 is_cordoned: living.is_some_and(|session| session.cordoned.is_some()),
             }
         };
