@@ -23,15 +23,15 @@ use crate::{config::Config, stage::Stage};
 
 /// The longest wait of the agent's loop for the answers that judge a task's failure, and for the first `health_command`.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
-/// The loop spends at most its time divided by this on waiting for shares.
-const SHARE_WAIT_DIVISOR: u32 = 10;
+/// The loop spends at most its time divided by this on waiting for disks and shares.
+const WAIT_DIVISOR: u32 = 10;
 
 /// All checks of a worker.
 pub struct Health {
     disks: Vec<Disk>,
     shares: Vec<Share>,
-    /// The earliest time at which a failure has the shares checked again.
-    shares_due: Instant,
+    /// The earliest time at which a failure has more than the free space checked again.
+    refresh_due: Instant,
     /// Its answer is the reason why the command fails.
     command: Option<Probe<Option<String>>>,
     pub store: Store,
@@ -52,7 +52,7 @@ impl Health {
         let mut health = Self {
             disks: disks.collect::<io::Result<_>>()?,
             shares: shares.collect::<io::Result<_>>()?,
-            shares_due: Instant::now(),
+            refresh_due: Instant::now(),
             command: None,
             store: Store::new(stage, settings.interval, config.outage_timeout),
             logged: Vec::new(),
@@ -60,7 +60,7 @@ impl Health {
 
         if let Some(text) = &settings.command {
             let mut command = HealthCommand::new(text, settings.timeout);
-            let unknown = Some("`health_command` has not finished its first run".to_owned());
+            let unknown = Some(command::NOT_RUN_YET.to_owned());
             let mut probe = Probe::start(settings.interval, unknown, move || command.check())?;
             probe.refresh(Instant::now() + ANSWER_WAIT);
             health.command = Some(probe);
@@ -79,17 +79,20 @@ impl Health {
     pub fn refresh(&mut self) {
         let deadline = Instant::now() + ANSWER_WAIT;
         for disk in &mut self.disks {
-            disk.refresh(deadline);
+            disk.refresh_space(deadline);
         }
 
         let began = Instant::now();
-        if began < self.shares_due {
+        if began < self.refresh_due {
             return;
+        }
+        for disk in &mut self.disks {
+            disk.refresh(deadline);
         }
         for share in &mut self.shares {
             share.refresh(deadline);
         }
-        self.shares_due = began + began.elapsed() * SHARE_WAIT_DIVISOR;
+        self.refresh_due = began + began.elapsed() * WAIT_DIVISOR;
     }
 
     /// Describes the first full disk. The text stays the same while the condition does.

@@ -434,8 +434,11 @@ impl Core {
         if !attempt.waits() {
             return Ok(());
         }
-        let would_fail = attempt.fault.is_some() || self.gpus.would_fail(&attempt.resources);
-        if would_fail || !self.slots.fits(&attempt.resources) {
+        // The attempt is about to be returned, and must not hold up those behind it.
+        if attempt.fault.is_some() {
+            return Ok(());
+        }
+        if !self.slots.fits(&attempt.resources) || self.gpus.would_fail(&attempt.resources) {
             return Err(NoCapacity);
         }
 

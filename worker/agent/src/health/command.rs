@@ -3,14 +3,15 @@
 use std::{
     env, fs,
     io::{self, PipeReader, Read},
-    os::unix::process::CommandExt,
-    process::{Child, Command, Stdio},
+    os::unix::process::{CommandExt, ExitStatusExt},
+    process::{Child, Command, ExitStatus, Stdio},
     thread,
     time::Duration,
 };
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
+pub(super) const NOT_RUN_YET: &str = "`health_command` has not finished its first run";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A command that runs or waits for a CPU gets up to this many timeouts, since tasks can overload the machine.
 const MAX_TIMEOUTS: u32 = 10;
@@ -25,6 +26,8 @@ pub(super) struct HealthCommand {
     /// A run that was killed after its timeout, and has not ended.
     killed: Option<Child>,
     has_last_run_passed: bool,
+    /// The result of the last check.
+    reason: Option<String>,
 }
 
 impl HealthCommand {
@@ -34,18 +37,22 @@ impl HealthCommand {
             timeout,
             killed: None,
             has_last_run_passed: false,
+            reason: Some(NOT_RUN_YET.to_owned()),
         }
     }
 
     /// Runs the command, and returns the reason why the worker is unhealthy. One failure after a success doesn't count.
     pub fn check(&mut self) -> Option<String> {
-        let problem = self
-            .run()
-            .unwrap_or_else(|error| Some(format!("can't be run: {error}")));
+        let problem = match self.run() {
+            Ok(problem) => problem,
+            Err(error) if is_shortage(&error) => return self.reason.clone(),
+            Err(error) => Some(format!("can't be run: {error}")),
+        };
         let had_passed = std::mem::replace(&mut self.has_last_run_passed, problem.is_none());
 
-        let problem = problem.filter(|_| !had_passed)?;
-        Some(proto::faults::line(&format!("`health_command` {problem}")))
+        let describe = |problem| proto::faults::line(&format!("`health_command` {problem}"));
+        self.reason = problem.filter(|_| !had_passed).map(describe);
+        self.reason.clone()
     }
 
     fn run(&mut self) -> io::Result<Option<String>> {
@@ -67,6 +74,9 @@ impl HealthCommand {
                 let _ = (&pipe).take(OUTPUT_BYTES).read_to_end(&mut output);
                 output.truncate(OUTPUT_BYTES as usize);
 
+                if status.is_some_and(was_killed) {
+                    return Err(io::Error::from_raw_os_error(libc::ENOMEM));
+                }
                 if let Some(status) = status {
                     let why = first_line(&output).unwrap_or_else(|| status.to_string());
                     return Ok((!status.success()).then(|| format!("fails: {why}")));
@@ -102,6 +112,19 @@ impl HealthCommand {
             .spawn()?;
         Ok((child, reader))
     }
+}
+
+/// Whether the machine is out of something that tasks can use up.
+fn is_shortage(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EAGAIN | libc::ENOMEM | libc::ENFILE | libc::EMFILE)
+    )
+}
+
+/// Whether the shell or its last command got SIGKILL, as from the OOM killer.
+fn was_killed(status: ExitStatus) -> bool {
+    status.signal() == Some(libc::SIGKILL) || status.code() == Some(128 + libc::SIGKILL)
 }
 
 fn first_line(output: &[u8]) -> Option<String> {
@@ -162,6 +185,7 @@ mod tests {
         for (text, is_unhealthy) in [
             ("true", false),
             ("false", false),
+            ("kill -9 $$", false),
             ("false", true),
             ("true", false),
         ] {

@@ -17,6 +17,8 @@ use super::{Probe, file_system::breakage};
 use crate::{config::health::HealthSettings, files, machine::disks::Disks};
 
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+/// Without a block device, a flood of writes looks like a hang. A file's creation then gets this many timeouts.
+const TIMEOUTS_WITHOUT_DEVICE: u32 = 10;
 /// The positions of the completed reads and writes in a block device's `stat` (the kernel's Documentation/block/stat.rst).
 const COMPLETED_FIELDS: [usize; 2] = [0, 4];
 
@@ -88,12 +90,16 @@ impl Disk {
         if completed != device.completed && !has_problem {
             device.sync.excuse();
             self.creation.excuse();
+            self.space.excuse();
         }
         device.completed = completed;
     }
 
-    pub fn refresh(&mut self, deadline: Instant) {
+    pub fn refresh_space(&mut self, deadline: Instant) {
         self.space.refresh(deadline);
+    }
+
+    pub fn refresh(&mut self, deadline: Instant) {
         self.creation.refresh(deadline);
     }
 
@@ -104,9 +110,14 @@ impl Disk {
 
     /// What else is wrong with the disk.
     pub fn problem(&self) -> Option<String> {
+        let write_timeout = match self.device {
+            Some(_) => self.timeout,
+            None => self.timeout * TIMEOUTS_WITHOUT_DEVICE,
+        };
+
         let sync = self.device.as_ref().map(|device| &device.sync);
         let problem = [&self.creation].into_iter().chain(sync).find_map(|probe| {
-            if probe.is_overdue(self.timeout) {
+            if probe.is_overdue(write_timeout) || self.space.is_overdue(self.timeout) {
                 return Some("doesn't answer");
             }
             probe.answer().as_deref()

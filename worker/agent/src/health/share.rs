@@ -1,18 +1,18 @@
 //! The check of a path in `sandbox_writable`, `sandbox_readable` or `mounts`. It writes nothing.
 
 use std::{
-    fs, io,
-    os::unix::fs::MetadataExt,
-    path::Path,
+    io,
+    os::fd::OwnedFd,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 use proto::v1::{FaultKind, WorkerFault};
-use rustix::fs::{fstat, fstatvfs};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fstat, fstatvfs, openat2};
 use worker_core::Fault;
 
 use super::{Probe, file_system::breakage};
-use crate::{config::health::HealthSettings, files};
+use crate::config::health::HealthSettings;
 
 pub(super) struct Share {
     path: String,
@@ -24,15 +24,8 @@ pub(super) struct Share {
 impl Share {
     pub fn watch(path: &Path, names: &[String], settings: &HealthSettings) -> io::Result<Self> {
         let directory = path.to_owned();
-        let mut was_mounted = false;
-        let check = move || match is_mount_point(&directory) {
-            Ok(false) if was_mounted => Some("is no longer mounted".to_owned()),
-            Ok(is_mounted) => {
-                was_mounted = is_mounted;
-                None
-            }
-            Err(error) => breakage(&error),
-        };
+        let mut mount_point = None;
+        let check = move || check(&directory, &mut mount_point);
 
         Ok(Self {
             path: path.display().to_string(),
@@ -69,12 +62,46 @@ impl Share {
     }
 }
 
-/// Follows no link, since a task may have put one in the directory's place.
-fn is_mount_point(path: &Path) -> io::Result<bool> {
-    let directory = files::directory(path)?;
-    // A client caches attributes, but has to ask its server for the free space.
-    fstatvfs(&directory)?;
+/// What is wrong with a share. `mount_point` is the nearest one at or above it, from the last check that passed.
+fn check(path: &Path, mount_point: &mut Option<PathBuf>) -> Option<String> {
+    // This comes first, since it makes an automounter mount the share again.
+    let answer = ask_server(path);
 
-    let parent = fs::symlink_metadata(path.parent().unwrap_or(path))?;
-    Ok(fstat(&directory)?.st_dev != parent.dev())
+    if let Some(known) = mount_point
+        && let Ok(false) = is_mount_point(known)
+    {
+        return Some("is no longer mounted".to_owned());
+    }
+    if let Err(error) = answer {
+        return breakage(&error);
+    }
+
+    let nearest = path
+        .ancestors()
+        .find(|path| is_mount_point(path).unwrap_or(false));
+    *mount_point = nearest.map(Path::to_owned);
+    None
+}
+
+/// A client caches attributes, but has to ask its server for the free space.
+fn ask_server(path: &Path) -> io::Result<()> {
+    fstatvfs(open(path)?)?;
+    Ok(())
+}
+
+fn is_mount_point(path: &Path) -> io::Result<bool> {
+    let parent = path.parent().unwrap_or(path);
+    Ok(fstat(open(path)?)?.st_dev != fstat(open(parent)?)?.st_dev)
+}
+
+/// Needs no right to read the directory. Follows no link, since a task may have put one in its place.
+fn open(path: &Path) -> io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(openat2(
+        CWD,
+        path,
+        flags,
+        Mode::empty(),
+        ResolveFlags::NO_SYMLINKS,
+    )?)
 }

@@ -108,6 +108,12 @@ impl Core {
         self.health.faults = faults;
         self.renew_now();
 
+        // These may have left the wait queues, and would never start.
+        let held_back: Vec<Key> = self.unstarted_with_faults().collect();
+        for key in held_back {
+            self.give_back(key);
+        }
+
         let mut stuck = Vec::new();
         for (key, attempt) in &mut self.attempts.all {
             attempt.fault = self.health.fault_of(attempt.task.as_deref());

@@ -9,7 +9,7 @@ use aws_sdk_s3::{
 };
 use millgrid_aws::objects::Denial;
 
-use super::object::ObjectUrl;
+use super::{object::ObjectUrl, requests::is_throttled};
 use crate::stage::{
     Stage,
     failure::{S3ErrorKind, describe, trouble},
@@ -20,7 +20,7 @@ use crate::stage::{
 pub enum AccessError {
     #[error("S3 refuses the worker's key or role: {0}")]
     Denied(Denial),
-    #[error("the worker has long had no answer from S3: {cause}")]
+    #[error("the worker has long been unable to write to S3: {cause}")]
     Away { cause: String },
 }
 
@@ -33,19 +33,17 @@ impl Stage {
         };
         let buckets = self.own_buckets().await;
 
-        // Deleting a missing key leaves no object. A worker can do without that permission, so a write has the last word.
-        let delete = |client: Client| client.delete_object().bucket(&bucket).key(&key).send();
-        let deleted = judge(buckets.send(&bucket, delete).await);
-        if !matches!(deleted, Err(AccessError::Denied(_))) {
-            return deleted;
-        }
-
         let put = |client: Client| client.put_object().bucket(&bucket).key(&key).send();
-        judge(buckets.send(&bucket, put).await)
+        judge(buckets.send(&bucket, put).await)?;
+
+        // A worker can do without the permission to delete.
+        let delete = |client: Client| client.delete_object().bucket(&bucket).key(&key).send();
+        let _ = buckets.send(&bucket, delete).await;
+        Ok(())
     }
 }
 
-/// Any answer but a denial passes. That includes throttling, which jobs can cause.
+/// Throttling passes, because jobs can cause it.
 fn judge<T, E>(answer: Result<T, SdkError<E, HttpResponse>>) -> Result<(), AccessError>
 where
     E: ProvideErrorMetadata + Error + 'static,
@@ -56,7 +54,7 @@ where
 
     match trouble(&error) {
         S3ErrorKind::Denied => Err(AccessError::Denied(Denial::of(&error))),
-        _ if error.as_service_error().is_some() => Ok(()),
+        _ if is_throttled(&error) => Ok(()),
         _ => Err(AccessError::Away {
             cause: describe(&error),
         }),

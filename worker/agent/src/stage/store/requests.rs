@@ -239,7 +239,7 @@ pub(in crate::stage) async fn read_body(
     }
 }
 
-fn is_throttled<E: ProvideErrorMetadata>(error: &SdkError<E, HttpResponse>) -> bool {
+pub(super) fn is_throttled<E: ProvideErrorMetadata>(error: &SdkError<E, HttpResponse>) -> bool {
     match error
         .raw_response()
         .map(|response| response.status().as_u16())
