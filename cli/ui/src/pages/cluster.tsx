@@ -43,7 +43,9 @@ export function ClusterPage() {
 
 function Health({ status: { leader, term, members } }: { status: ClusterStatus }) {
   const reachable = members.filter((member) => member.reachable).length;
-  const degraded = members.some((member) => !member.reachable || member.backupOverdue || member.activeUnconfirmed);
+  const degraded = members.some(
+    (member) => !member.reachable || member.backupOverdue || member.activeUnconfirmed || hasSickDisk(member),
+  );
   return (
     <>
       {leader ? (
@@ -56,6 +58,14 @@ function Health({ status: { leader, term, members } }: { status: ClusterStatus }
       </span>
     </>
   );
+}
+
+function hasSickDisk({ diskState }: MemberStatus): boolean {
+  return diskState !== "" && diskState !== "ok";
+}
+
+function DiskBadge({ state }: { state: string }) {
+  return <Badge tone={state === "hung" ? "failed" : "warning"}>{capitalized(state)}</Badge>;
 }
 
 function Expiry({ time }: { time: Timestamp }) {
@@ -88,6 +98,7 @@ function Member({ member, status }: { member: MemberStatus; status: ClusterStatu
             reachable && `${count(member.appliedIndex)}${behind > 0n ? `, ${count(behind)} behind` : ""}`,
           ],
 
+          ["Disk", hasSickDisk(member) && <DiskBadge state={member.diskState} />],
           ["Free disk", member.diskFreeBytes !== undefined && bytes(member.diskFreeBytes)],
           ["Version", member.version],
           ["Certificate expires", certificateExpireTime && <Expiry time={certificateExpireTime} />],

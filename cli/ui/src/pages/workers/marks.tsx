@@ -2,7 +2,7 @@
 
 import { FaultKind } from "@proto/sessions_pb";
 import { type Worker, WorkerState } from "@proto/workers_pb";
-import { capitalized, count, cpus, DASH, mebibytes, words } from "../../format";
+import { capitalized, count, counted, cpus, DASH, mebibytes, words } from "../../format";
 import { Badge, type Tone } from "../../parts/badges";
 import { Meter } from "../../parts/bars";
 import type { IconName } from "../../parts/icon";
@@ -37,6 +37,8 @@ export function stateMark(worker: Worker): { tone: Tone; icon?: IconName; text: 
   const { state, running } = worker;
   if (state === WorkerState.READY && worker.faults.some((fault) => fault.kind === FaultKind.PROCESS))
     return { tone: "warning", icon: "failed", text: "Stuck process" };
+  if (state === WorkerState.READY && worker.pausedJobs > 0)
+    return { tone: "warning", icon: "pause", text: `Paused for ${counted(worker.pausedJobs, "job")}` };
   if (state === WorkerState.READY)
     return running > 0n ? { tone: "running", text: "Busy" } : { tone: "queued", text: "Idle" };
   const text = capitalized(words(WorkerState, state));
