@@ -118,6 +118,30 @@ fn a_job_cannot_make_its_worker_unhealthy() {
 }
 
 #[test]
+fn a_process_that_outlives_sigkill_is_named_and_its_worker_stays_ready() {
+    let grid = empty_grid();
+    let Some(lower) = Share::mount(directory(&grid, "own")) else {
+        return;
+    };
+    let upper = Share::mount(lower.path()).unwrap();
+    let _sick = Machine::start(&grid, "sick", "");
+    becomes(&grid, "ready", "");
+
+    lower.hang();
+    let script = format!("exec cat {:?}", upper.path().join("file"));
+    let job = grid.submit_shell(&["--time", "5s", "--grace", "1s"], &script);
+    becomes(&grid, "ready", "has outlived SIGKILL");
+    is_explained(&grid, job, "(cat)");
+    grid.succeeds(grid.submit_shell(&[], "echo"), TIMEOUT);
+
+    lower.resume();
+    grid.fails(job, "time_limit", TIMEOUT);
+    until("the report ends", TIMEOUT, || {
+        grid.worker("sick")["reason"].is_null()
+    });
+}
+
+#[test]
 fn a_wrong_key_blocks_only_the_tasks_that_need_s3() {
     let grid = empty_grid();
     grid.put("input", "text");

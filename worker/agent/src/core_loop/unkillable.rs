@@ -1,5 +1,6 @@
 //! The keeper's reports of processes that outlive SIGKILL.
 
+use worker_core::Input;
 use worker_keeper::{UNKILLABLE_MS, protocol::Unkillable};
 
 use super::Agent;
@@ -23,5 +24,6 @@ impl Agent {
             seconds,
             "{process} has outlived SIGKILL; repair the file system or device that it waits for, or reboot"
         );
+        self.step(Input::Unkillable { key, process });
     }
 }
