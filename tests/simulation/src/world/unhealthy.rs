@@ -77,7 +77,7 @@ impl World {
         self.tell_after(0, worker, Input::Tick);
     }
 
-    /// H1: no worker begins a task that needs what it knows to have failed.
+    /// H2: no worker begins a task that needs what it knows to have failed.
     pub(super) fn check_health_of_start(&mut self, worker: usize, task: &Task) {
         let Some(spec) = &task.job.spec else {
             return;
@@ -91,7 +91,7 @@ impl World {
         let worker = &self.workers[worker];
         if let Some(fault) = worker.faults.iter().find(is_needed) {
             let detail = format!("{} begins {} in spite of {fault:?}", worker.name, task.key);
-            self.oracle.violated("H1", detail);
+            self.oracle.violated("H2", detail);
         }
     }
 }
