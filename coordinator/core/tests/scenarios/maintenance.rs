@@ -147,6 +147,8 @@ fn a_token_is_reported_before_and_after_its_expiry() {
 
     for (seconds, expiring, is_spent) in cases {
         let mut harness = Harness::leader();
+        harness.wall_lead_ms = Some(0);
+
         let secret_hash = vec![7; 32];
         let id = scheduler::token_id(&secret_hash);
         let create = v1::CreateTokenRequest {
