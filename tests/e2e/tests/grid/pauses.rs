@@ -57,12 +57,8 @@ fn long_tasks_keep_their_retries(grid: &Grid) {
 
 fn a_missing_program_is_blamed_on_the_worker(grid: &Grid) {
     // The shell's message names a file that the client has, which would otherwise call for `--ship`.
-    let id = run_array(
-        grid,
-        "0",
-        "echo 'sh: 1: /bin/sh: not found' >&2; exit 127",
-        || {},
-    );
+    grid.shell("touch fit.sh").ok();
+    let id = run_array(grid, "0", "./fit.sh", || {});
     let job = id.to_string();
     grid.millgrid(["wait", &job, "--timeout", "2m"]).exits(127);
 
