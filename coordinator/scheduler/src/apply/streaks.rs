@@ -90,7 +90,11 @@ impl State {
 
     fn has_streak_expired(&self, id: u64, job: &Job, streak: &Streak) -> bool {
         let is_old = self.time_ms >= streak.failed_ms + limits::STREAK_MS;
-        is_old && !self.awaits_attempt(id, job, streak)
+        // The queued tasks can have the slots of the running ones, however long those take.
+        let awaits_own_slot = job.counts.queued() > 0 && job.counts.active() > 0;
+        let protects_tasks = awaits_own_slot && self.sessions.has_worker(&streak.worker);
+
+        is_old && !protects_tasks && !self.awaits_attempt(id, job, streak)
     }
 
     /// Whether a streak's worker holds an attempt that will extend or end the streak.
@@ -253,9 +257,7 @@ fn note_success(streaks: &mut Streaks, worker: &str, lease: &Lease, now_ms: u64)
 
 /// Whether a task waits for its last retry, and has failed only on this session.
 fn has_drained_retries(job: &Job, ordinal: u32, session: u64) -> bool {
-    let retries = job.settings.retries;
-    let record = job.records.get(&ordinal);
-    if retries == 0 || record.is_none_or(|record| u32::from(record.failures) < retries) {
+    if !job.is_on_last_retry(ordinal) {
         return false;
     }
 

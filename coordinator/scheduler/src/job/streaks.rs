@@ -9,6 +9,8 @@ use crate::{limits, resources::session::Session};
 
 /// The most doublings of a pause, which keeps the shift within 64 bits.
 const MAX_DOUBLINGS: u32 = 16;
+/// One ended streak raises the longest to at most twice its value plus this. It may be a repair, and not the job's bad luck.
+const MAX_ENDED_STEP: u32 = 8;
 
 /// The streaks of one job. Only a job with a failed attempt has this record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -97,7 +99,11 @@ impl Streaks {
     /// Ends a streak because the job works on its worker.
     pub fn end(&mut self, worker: &str) {
         if let Some(streak) = self.forget(worker) {
-            self.longest_ended = self.longest_ended.max(streak.failures);
+            let most = self
+                .longest_ended
+                .saturating_mul(2)
+                .saturating_add(MAX_ENDED_STEP);
+            self.longest_ended = streak.failures.clamp(self.longest_ended, most);
         }
     }
 
@@ -156,6 +162,13 @@ impl Job {
     pub fn pauses(&self) -> impl Iterator<Item = &Streak> {
         let workers = self.settings.requirements.paused_workers.iter();
         workers.filter_map(|worker| self.streaks()?.on(worker))
+    }
+
+    /// Whether a task has used all its retries, so that its next failure is final.
+    pub fn is_on_last_retry(&self, ordinal: u32) -> bool {
+        let retries = self.settings.retries;
+        let record = self.records.get(&ordinal);
+        retries > 0 && record.is_some_and(|record| u32::from(record.failures) >= retries)
     }
 
     pub fn fails_on_most_workers(&self) -> bool {
@@ -219,7 +232,7 @@ mod tests {
         for number in 0..limits::STREAKS {
             streaks
                 .begin(&format!("w{number}").into(), 1)
-                .unwrap()
+                .expect("the table has room")
                 .failures = failures;
         }
         streaks

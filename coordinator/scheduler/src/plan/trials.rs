@@ -60,7 +60,7 @@ impl<'s> Planner<'s> {
         })
     }
 
-    /// A head's first queued task that hasn't failed on a worker.
+    /// A head's first queued task that hasn't failed on a worker, and isn't on its last retry.
     fn task_for_trial(&mut self, head: &Head<'s>, worker: usize) -> Option<u32> {
         let job = self.job(head.job_id());
         let searched = if head.grown.is_some() {
@@ -72,7 +72,9 @@ impl<'s> Planner<'s> {
         let mut from = self.next_ordinal(head);
         for _ in 0..searched {
             let ordinal = self.queued_from(head, from)?;
-            if !self.failed_workers(job, ordinal).contains(&worker) {
+            if !job.is_on_last_retry(ordinal)
+                && !self.failed_workers(job, ordinal).contains(&worker)
+            {
                 return Some(ordinal);
             }
 

@@ -14,8 +14,9 @@ impl State {
         let has_ever_worked = job.counts.succeeded > 0 || streaks.longest_ended > 0;
         // A worker that has moved on to other jobs never completes its streak.
         let is_failing = |streak: &Streak| {
-            streaks.is_suspect(streak)
-                || (!has_ever_worked && !self.awaits_attempt(id, job, streak))
+            let has_moved_on =
+                self.sessions.has_worker(&streak.worker) && !self.awaits_attempt(id, job, streak);
+            streaks.is_suspect(streak) || (!has_ever_worked && has_moved_on)
         };
 
         let failing = streaks
