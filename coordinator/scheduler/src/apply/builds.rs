@@ -60,6 +60,12 @@ impl State {
         })
     }
 
+    /// Whether a failed build points to a job that runs nowhere. Such a job must fail soon, so no worker stays paused for it.
+    pub(super) fn must_build_without_pauses(&self, id: u64, build: Option<BuildVerdict>) -> bool {
+        let blames_job = build.is_some_and(|verdict| verdict != BuildVerdict::WorkerSuspected);
+        blames_job && self.jobs.get(id).is_some_and(|job| job.counts.running == 0)
+    }
+
     fn fits_another_worker(&self, job: &Job, session_id: u64) -> bool {
         let requirements = &job.settings.requirements;
         self.sessions.iter().any(|(id, other)| {

@@ -280,7 +280,9 @@ impl Transition<'_> {
             retryable,
             manifest: manifest_to_publish(ended),
         });
-        if let Some(event) = streak_event {
+        if self.state.must_build_without_pauses(key.job_id, build) {
+            self.reset_streaks(key.job_id);
+        } else if let Some(event) = streak_event {
             self.note_streak_event(key, &lease, event);
         }
         true

@@ -162,7 +162,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Forgets a job's streaks, which say nothing about its new code or resources.
+    /// Forgets a job's streaks, because it has changed or its failures are known to be its own.
     pub(super) fn reset_streaks(&mut self, id: u64) {
         self.review_streaks(id, |streaks| *streaks = Streaks::default());
     }
