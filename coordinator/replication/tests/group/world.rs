@@ -148,14 +148,14 @@ impl World {
         self.plant = Plant::None;
         self.speeds.clear();
         self.cut.clear();
-        let ghosts: Vec<u64> = self
+        let ghosts: Vec<_> = self
             .members
             .iter()
             .filter(|member| member.is_ghost)
-            .map(|ghost| ghost.id)
+            .map(Member::record)
             .collect();
-        for ghost in ghosts {
-            self.crash(ghost, Crash::Process);
+        for ghost in &ghosts {
+            self.crash(ghost.id, Crash::Process);
         }
         self.members.retain(|member| !member.is_ghost);
         for id in self.ids() {
@@ -200,6 +200,12 @@ impl World {
             "reads {:?} got no answer",
             self.reads
         );
+        for ghost in &ghosts {
+            let replica = &mut self.members[0].running.as_mut().unwrap().replica;
+            let refusal = MembershipError::Removed { id: ghost.id };
+            assert_eq!(replica.join(ghost, true), Err(refusal));
+            self.figures.removed += 1;
+        }
         self.figures.acked = self.acked.len() as u64;
         self.figures.terms = self.leaders.len() as u64;
     }
