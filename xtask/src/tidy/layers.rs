@@ -153,7 +153,16 @@ const LAYERS: &[Layer] = &[
     Layer {
         package: "millgrid-config",
         members: &[],
-        others: ExternalCrates::Not(&OUTSIDE),
+        others: ExternalCrates::Not(&[
+            "tokio",
+            "tokio-stream",
+            "tonic",
+            "hyper",
+            "hyper-util",
+            "rustls",
+            "aws-config",
+            "aws-sdk-s3",
+        ]),
     },
     Layer {
         package: "log-format",
