@@ -493,9 +493,8 @@ mod tests {
             reaper.find_strays();
             assert_eq!(reaper.known.contains_key(&pid), found);
             let next = begin_spawn(&shared, None);
-            shared
-                .lock()
-                .end_spawn(&std::mem::replace(&mut making, next));
+            shared.lock().end_spawn(&making);
+            making = next;
         }
         child.kill().unwrap();
         child.wait().unwrap();
