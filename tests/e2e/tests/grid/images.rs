@@ -1,6 +1,7 @@
 //! `--image`: tasks in OCI images from layouts and from a registry.
 
 mod comparison;
+mod hung_shares;
 pub mod layouts;
 mod probes;
 mod services;
