@@ -242,7 +242,7 @@ impl Replica {
 
     fn tick(&mut self) {
         self.ticks += 1;
-        self.disk.tick(self.held.awaits_write());
+        self.disk.tick(self.ticks, self.held.awaits_write());
 
         let expired_reads = self.reads.expire(self.ticks);
         self.outputs.lost_reads.extend(expired_reads);

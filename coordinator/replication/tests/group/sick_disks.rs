@@ -123,6 +123,31 @@ fn a_hung_member_never_vouches_for_a_term_that_it_could_forget() {
 }
 
 #[test]
+fn quick_syncs_between_stalls_hide_nothing_and_shared_stalls_move_nothing() {
+    for is_shared in [false, true] {
+        let mut group = Group::new(9);
+        let stalling = if is_shared {
+            group.world.ids()
+        } else {
+            vec![group.leader]
+        };
+
+        for _ in 0..4 {
+            group.world.speeds = stalling.iter().map(|id| (*id, Speed::Hung)).collect();
+            group.world.run(4_500);
+            group.world.speeds.clear();
+            group.world.run(500);
+        }
+
+        if is_shared {
+            group.check_stayed_put();
+        } else {
+            group.check_handed_over(DiskState::Slow);
+        }
+    }
+}
+
+#[test]
 fn an_idle_leader_hands_over_when_its_probe_hangs() {
     let mut group = Group::new(2);
     group.world.next_value = u64::MAX;
