@@ -36,6 +36,11 @@ impl State {
         }
         let job = self.jobs.get(key.job_id)?;
 
+        // A task that runs proves that the environment can be built, however many workers fail.
+        if job.counts.running > 0 && job.settings.nodes() == 0 {
+            return Some(BuildVerdict::WorkerSuspected);
+        }
+
         let earlier = sessions_of_failed_builds(job, key.ordinal);
         if earlier.iter().any(|session| *session != fact.session) {
             return Some(BuildVerdict::JobAtFault);
