@@ -64,6 +64,9 @@ impl Disks {
     }
 }
 
+/// The start of the detail of a failed task whose sandbox was built without a path that hung.
+pub const LACKED_PATH: &str = "its sandbox lacked";
+
 /// Turns a failure that a `fault` of the machine may explain into a lost attempt, which uses none of the job's retries.
 pub(crate) fn blame_worker(ended: Ended, fault: &str) -> Ended {
     let failure = match ended.cause() {

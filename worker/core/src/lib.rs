@@ -58,7 +58,7 @@ use timer::earliest;
 use upstream::Upstream;
 
 pub use attempts::Checkpointing;
-pub use disks::{FILLED_DISK, OVER_LIMIT, disk_reserve};
+pub use disks::{FILLED_DISK, LACKED_PATH, OVER_LIMIT, disk_reserve};
 pub use effect::{Effect, Task};
 pub use input::{Adopted, AttemptError, End, Exit, Input, KeptSession, PublishFailure, Settings};
 pub use key::Key;

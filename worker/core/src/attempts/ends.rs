@@ -188,8 +188,12 @@ impl Core {
         let unproven = exit.unproven;
         let mut ended = end_of_process(exit, kill);
 
-        // A full disk or a faulty GPU can only be to blame if the process ended by itself.
+        // A hung share, a full disk or a faulty GPU can only be to blame if the process ended by itself.
         if kill.is_none() {
+            if ended.detail.starts_with(crate::LACKED_PATH) {
+                let fault = std::mem::take(&mut ended.detail);
+                ended = crate::disks::blame_worker(ended, &fault);
+            }
             ended = self.disks.blamed(ended);
             if let Some(attempt) = self.attempts.all.get(&key) {
                 ended = self.gpus.blamed(ended, &attempt.resources);

@@ -4,7 +4,7 @@
 use std::{io, sync::Arc};
 
 use worker_core::{
-    End, Exit, Key,
+    End, Exit, Key, LACKED_PATH,
     keeper::{Now, Signal},
 };
 
@@ -162,7 +162,7 @@ impl EndedTask {
         } else if self.account.out_of_memory && has_survived {
             "one of its processes was killed for lack of memory".to_owned()
         } else if let Some(path) = self.left_out {
-            format!("its sandbox lacked `{path}`, which didn't answer when the task started")
+            format!("{LACKED_PATH} `{path}`, which didn't answer when the task started")
         } else {
             String::new()
         };

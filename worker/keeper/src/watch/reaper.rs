@@ -10,7 +10,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use crate::{
-    isolation::sandbox::Tenant,
+    isolation::sandbox::{Sandbox, Tenant},
     keeper::shared::Shared,
     system::{
         clock::boottime_ms,
@@ -222,7 +222,7 @@ impl Reaper {
     /// Whether a process of the task has outlived SIGKILL. If so, the table is told which.
     fn awaits_killed(&self, task: &EndingTask) -> bool {
         let tag = task.tag();
-        let in_sandbox = task.sandbox().map(|sandbox| sandbox.orphans(tag));
+        let in_sandbox = task.sandbox().map(|sandbox| self.leftovers(sandbox, tag));
         let orphans = self
             .known
             .iter()
@@ -291,11 +291,7 @@ impl Reaper {
             return true;
         };
 
-        let mut leftovers = sandbox.orphans(task.tag());
-        if sandbox.tenant() == Tenant::Server && task.tag() != self.untagged {
-            // Without `CAP_SYS_RESOURCE` the keeper can't tag the process of another user.
-            leftovers.extend(sandbox.orphans(self.untagged));
-        }
+        let leftovers = self.leftovers(sandbox, task.tag());
         if leftovers.is_empty() {
             return true;
         }
@@ -324,6 +320,16 @@ impl Reaper {
         task.used.cpu_ms += cpu_ms;
         leaving.start_timeout(now_ms);
         false
+    }
+
+    /// The orphans in a sandbox of the task with this tag.
+    fn leftovers(&self, sandbox: &Sandbox, tag: Option<TaskTag>) -> Vec<i32> {
+        let mut leftovers = sandbox.orphans(tag);
+        if sandbox.tenant() == Tenant::Server && tag != self.untagged {
+            // Without `CAP_SYS_RESOURCE` the keeper can't tag the process of another user.
+            leftovers.extend(sandbox.orphans(self.untagged));
+        }
+        leftovers
     }
 
     /// Kills a task's guests, except during a grace period; returns whether there were none.

@@ -54,12 +54,14 @@ impl Site {
         format!("{}{below}", self.share.path().display())
     }
 
-    /// A script in a sandbox in which the path in `$SHARE` is writable.
+    /// A script in a sandbox in which the path in `/$SHARE` is writable. The order doesn't name that path in full.
     fn sharing(&self, below: &str, job: u64, user: u32, script: &str) -> Spawn {
         let mut order = shell(&self.keeper, job, user, script);
         let sandbox = order.isolation.as_mut().unwrap().sandbox.as_mut().unwrap();
         sandbox.writable.push(self.path(below));
-        order.env.push(format!("SHARE={}", self.path(below)).into());
+        order
+            .env
+            .push(format!("SHARE={}", &self.path(below)[1..]).into());
         order
     }
 
@@ -167,7 +169,7 @@ fn a_hung_mount_point_is_shared_as_usual_even_across_an_upgrade() {
     };
     site.share.hang();
 
-    site.order(site.sharing("", 1, USER + 1, "echo kept > $SHARE/file"));
+    site.order(site.sharing("", 1, USER + 1, "echo kept > /$SHARE/file"));
     site.keeper.started(key(1));
     site.check(site.sharing("", 2, USER + 1, "true"), 0);
     upgrade(&mut site.keeper);
@@ -228,7 +230,7 @@ fn a_path_inside_a_hung_share_is_awaited_only_by_the_tasks_that_name_it() {
 
     site.share.resume();
     assert_eq!(site.keeper.exited(key(4)).exit_code, 0);
-    site.check(site.sharing("/inner", 6, user, "touch $SHARE/later"), 0);
+    site.check(site.sharing("/inner", 6, user, "touch /$SHARE/later"), 0);
 }
 
 #[test]
@@ -244,7 +246,7 @@ fn a_share_that_is_mounted_anew_is_used_while_the_old_one_still_hangs() {
     assert!(detach.status().unwrap().success());
     let _new = Share::mount(site.share.path()).unwrap();
 
-    site.check(site.sharing("/inner", 2, USER + 5, "touch $SHARE/file"), 0);
+    site.check(site.sharing("/inner", 2, USER + 5, "touch /$SHARE/file"), 0);
 }
 
 #[test]

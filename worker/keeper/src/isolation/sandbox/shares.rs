@@ -77,6 +77,12 @@ pub(super) fn await_paths(
         }
     }
 
+    // A path that isn't covered would be visible once it answers.
+    let uncovered = progress.excuse(|| lookups.hung(ordered.hidden.iter(), LOOKUP_TIMEOUT));
+    if let Some(path) = uncovered.first() {
+        return Err(no_answer(path.as_ref()));
+    }
+
     let others = ordered.shared_paths().filter(|path| !names(spawn, path));
     let hung = progress.excuse(|| lookups.hung(others, LOOKUP_TIMEOUT));
     Ok(ordered.without(&hung))
@@ -98,7 +104,7 @@ pub(super) fn check_build(
     }
 }
 
-/// The sources of the order's mounts, the shared paths that it names, and those that must be hidden from it.
+/// The sources of the order's mounts, and the shared paths that it names.
 fn needed_paths(sandbox: &Sandbox, spawn: &Spawn) -> Vec<PathBuf> {
     let named = sandbox.shared_paths().filter(|path| names(spawn, path));
     let mounted = sandbox.mounts.iter().map(|mount| &mount.source);
@@ -108,13 +114,18 @@ fn needed_paths(sandbox: &Sandbox, spawn: &Spawn) -> Vec<PathBuf> {
         .filter(|volume| !volume.directory.is_empty())
         .map(|volume| Path::new(&volume.directory).join(".").join(&volume.below));
 
-    let paths = named.chain(mounted).chain(&sandbox.hidden);
+    let paths = named.chain(mounted);
     paths.map(PathBuf::from).chain(volumes).collect()
 }
 
-/// Whether a path is in an order's working directory or command line.
+/// Whether a path is in an order's working directory, command line or environment. The last has the task's home
+/// and scratch directory.
 fn names(spawn: &Spawn, path: &str) -> bool {
-    let mut words = spawn.argv.iter().map(|word| String::from_utf8_lossy(word));
+    let mut words = spawn
+        .argv
+        .iter()
+        .chain(&spawn.env)
+        .map(|word| String::from_utf8_lossy(word));
     Path::new(&spawn.directory).starts_with(path) || words.any(|word| word.contains(path))
 }
 
