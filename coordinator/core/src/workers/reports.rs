@@ -111,6 +111,12 @@ fn fit_to_old_rules(state: &State, item: &mut v1::ReportItem) {
         if !state.has(Feature::LogProofs) {
             ended.log_proof.clear();
         }
+
+        // Older rules would repeat a failed build ten times.
+        let is_failed_build = ended.cause() == v1::Cause::StageIn && ended.stderr_bytes > 0;
+        if is_failed_build && !state.has(Feature::BuildRetries) {
+            ended.retryable = false;
+        }
     }
 
     if !state.has(Feature::Images)
