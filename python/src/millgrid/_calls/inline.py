@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor
 from typing import Any, NoReturn, TypeVar
 
 from .._errors import MillgridError, RemoteTraceback, Unpicklable
-from . import payload, pickles, results
+from . import classes, payload, pickles, results
 from .calls import GridFuture, inline_files_error
 
 T = TypeVar("T")
@@ -18,9 +17,9 @@ def outcome(function: Callable[..., Any], args: Iterable[Any], kwargs: dict[str,
     """Calls a copy of the function with copies of the arguments; a copy of the outcome."""
     name = payload.function_name(function)
     try:
-        copy = pickle.loads(payload.pickled_function(function))
+        copy = classes.loads(payload.pickled_function(function))
         sent = payload.pickled(tuple(args), kwargs, name)
-        own_args, own_kwargs = pickle.loads(sent.data, buffers=sent.buffers)
+        own_args, own_kwargs = classes.loads(sent.data, buffers=sent.buffers)
     except MillgridError as error:
         return results.Outcome(error=error)
     try:
@@ -33,7 +32,7 @@ def outcome(function: Callable[..., Any], args: Iterable[Any], kwargs: dict[str,
         error.__cause__ = RemoteTraceback(traceback.format_exc())
         return results.Outcome(error=error)
     try:
-        return results.Outcome(pickle.loads(pickles.dumps(value, None)))
+        return results.Outcome(classes.loads(pickles.dumps(value, None)))
     except Exception as error:
         return results.Outcome(error=Unpicklable(f"the result of `{name}` can't be pickled: {error}"))
 

@@ -33,7 +33,7 @@ from .._grammar import refuse
 from .._jobs import telling_interrupt
 from .._watch import ENDED_TASK, Change, pages
 from .._wire import CALLS_VARIABLE, GET_JOB, jobs
-from . import pickles
+from . import classes, pickles
 from .sizes import TaskSizes
 
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ def plain_answers(client: Client, task: jobs.Task, name: str) -> Answers | None:
     return found if whole and not failed else None
 
 
-def answers(client: Client, task: jobs.Task, name: str, load: Callable[[bytes], Any] = pickle.loads) -> Answers:
+def answers(client: Client, task: jobs.Task, name: str, load: Callable[[bytes], Any] = classes.loads) -> Answers:
     """The answers of an ended task's last attempt: told with its end, or else in its log."""
     if task.cause == jobs.CAUSE_STAGE_IN and task.detail.startswith(NOT_BUILT):
         return Answers(refused=Outcome(error=_not_built(client, task, name)))
@@ -206,7 +206,8 @@ def _stored(client: Client, task: jobs.Task, file: str) -> Any:
     if not etag:
         raise ResultLost(f"can't tell which version of {url} holds the result", reason="NO_VERSION")
     _, body = client._storage.get(url, etag)
-    return pickles.load(_Body(body))
+    data, *buffers = pickles.read_parts(_Body(body))
+    return classes.loads(data, buffers)
 
 
 class _Body:
@@ -227,7 +228,7 @@ def _raised(data: bytes) -> BaseException:
     remote = RemoteTraceback(text)
     if pickled is not None:
         try:
-            error = pickle.loads(pickled)
+            error = classes.loads(pickled)
             if isinstance(error, BaseException):
                 # The exception's own cause stays in the text.
                 error.__cause__ = remote
