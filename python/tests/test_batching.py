@@ -9,7 +9,7 @@ from pathlib import Path
 import millgrid
 import pytest
 from calls import add, wait_for
-from millgrid._calls import calls, chunks
+from millgrid._calls import calls, chunks, payload
 
 
 def until(condition: Callable[[], object]) -> None:
@@ -43,7 +43,7 @@ def test_instant_calls_share_tasks_after_a_wait_in_the_queue(
 
 
 def test_probes_double_slowly_in_the_queue_and_quickly_once_one_has_run_long() -> None:
-    line = calls.Line(add, 0, "add")
+    line = calls.Line(payload.Snapshot.of(add), 0, "add")
     line.calls.extend(calls.Call(calls.GridFuture(), b"") for _ in range(600))
     job = calls.Job(line, [])
 

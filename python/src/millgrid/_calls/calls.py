@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,6 +17,7 @@ from .._logs import LogLine
 from .._watch import Subscription
 from .._wire import GET_JOB, jobs
 from . import output, results
+from .payload import Snapshot
 
 if TYPE_CHECKING:
     from .executor import GridExecutor
@@ -172,7 +173,7 @@ class Job:
 class Line:
     """Calls of one function that were not sent yet."""
 
-    function: Callable[..., Any]
+    function: Snapshot
     #: Calls in a task; 0: as many as take `TASK_SECONDS`.
     chunk: int
     #: The function's name as people know it.
@@ -185,6 +186,11 @@ class Line:
     probed_at: float = 0.0
     #: The number of probes that fill the grid.
     min_probes: int = 0
+
+    @property
+    def timing_key(self) -> tuple[str, int, str]:
+        """Equal for all snapshots of one function, whose calls are taken to last equally long."""
+        return self.function.called, self.function.line, self.name
 
     def ready_at(self) -> float | None:
         """The time from which the waiting calls may be sent; none: no call waits, or only news can end their wait."""

@@ -25,7 +25,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from .. import _watch
-from .._errors import MillgridError, ResultLost
+from .._errors import MillgridError, ResultLost, Unpicklable
 from .._group import Group
 from .._notice import logger
 from .._spec import add_rows
@@ -35,8 +35,9 @@ from .calls import Call, GridFuture, Job, Line, Task, set_running, settle, settl
 from .chunks import next_tasks
 from .output import TaskStreams
 from .parameters import CALL, Parameters
-from .payload import CallOptions, Pickled, function_name
+from .payload import CallOptions, Pickled, Snapshot, function_name
 from .recall import recall
+from .snapshots import Snapshots
 from .specs import Specs
 
 if TYPE_CHECKING:
@@ -47,6 +48,8 @@ T = TypeVar("T")
 
 #: Calls of one `map` that are on their way at once, unless its caller says otherwise.
 WINDOW = 20_000
+#: Snapshots above this size are not kept for later calls.
+LARGE_FUNCTION_BYTES = 256 << 10
 #: The time for which facts about workers are cached.
 WORKERS_SECONDS = 10.0
 #: A label of all jobs of an executor.
@@ -72,7 +75,10 @@ class GridExecutor(Executor):
         self._changed = threading.Condition(lock)
         #: The dispatcher waits for this alone, so that the end of a call doesn't wake it for nothing.
         self._has_work = threading.Condition(lock)
-        self._lines: dict[tuple[int, int, str], Line] = {}
+        self._lines: dict[tuple[bytes, int, str], Line] = {}
+        self._snapshots = Snapshots()
+        #: The duration of a call by `Line.timing_key`, so that a changed global needs no new probes.
+        self._seconds: dict[tuple[str, int, str], float] = {}
         self._open_calls: set[Call] = set()
         self._shutdown = False
         self._pid = os.getpid()
@@ -117,8 +123,7 @@ class GridExecutor(Executor):
     ) -> GridFuture[T]:
         """As `submit`, under another name: the function may only stand for the one that people know."""
         call = self._call(fn, args, kwargs)
-        self._enqueue(fn, 0, [call], name)
-        return call.future
+        return self._enqueue(self._snapshot(fn), 0, [call], name)[0]
 
     def map(
         self,
@@ -146,15 +151,17 @@ class GridExecutor(Executor):
         deadline = None if timeout is None else time.monotonic() + timeout
         arguments = zip(*iterables)
         window = buffersize or WINDOW
-        begun = [self._call(fn, args, {}) for args in itertools.islice(arguments, window)]
-        self._enqueue(fn, chunksize or 0, begun)
-        return self._results(fn, chunksize or 0, arguments, deque(call.future for call in begun), window, deadline)
+        snapshot = self._snapshot(fn)
+
+        def submit_next(count: int) -> list[GridFuture[T]]:
+            calls = [self._call(fn, args, {}) for args in itertools.islice(arguments, count)]
+            return self._enqueue(snapshot, chunksize or 0, calls)
+
+        return self._results(submit_next, deque(submit_next(window)), window, deadline)
 
     def _results(
         self,
-        fn: Callable[..., T],
-        chunk: int,
-        arguments: Iterator[tuple[Any, ...]],
+        submit_next: Callable[[int], list[GridFuture[T]]],
         waiting: deque[GridFuture[T]],
         window: int,
         deadline: float | None,
@@ -165,10 +172,7 @@ class GridExecutor(Executor):
                 yield future.result(None if deadline is None else max(0.0, deadline - time.monotonic()))
                 del future
                 if len(waiting) <= window - max(1, window // 2):
-                    more = [self._call(fn, args, {}) for args in itertools.islice(arguments, window - len(waiting))]
-                    if more:
-                        self._enqueue(fn, chunk, more)
-                        waiting.extend(call.future for call in more)
+                    waiting.extend(submit_next(window - len(waiting)))
         finally:
             if waiting:
                 # Nobody reads these results any more. This may be any thread, which happened to collect the iterator:
@@ -268,9 +272,23 @@ class GridExecutor(Executor):
         future._call = call
         return call
 
-    def _enqueue(self, fn: Callable[..., Any], chunk: int, calls: list[Call], name: str = "") -> None:
+    def _snapshot(self, fn: Callable[..., Any]) -> Snapshot | Unpicklable:
+        """The function as it is now, or the error for the futures of its calls."""
+        try:
+            return self._snapshots.take(fn)
+        except Unpicklable as error:
+            return error
+
+    def _enqueue(
+        self, fn: Snapshot | Unpicklable, chunk: int, calls: list[Call], name: str = ""
+    ) -> list[GridFuture[Any]]:
+        futures = [call.future for call in calls]
+        if isinstance(fn, Unpicklable):
+            for future in futures:
+                settle(future, results.Outcome(error=fn))
+            return futures
         if not calls:
-            return
+            return futures
         if self._streams is not None:
             self._streams.context = contextvars.copy_context()
         with self._changed:
@@ -283,20 +301,22 @@ class GridExecutor(Executor):
         with self._changed:
             self._alive()
             self._open_calls.update(calls)
-            self._line(fn, chunk, name or function_name(fn)).calls.extend(calls)
+            self._line(fn, chunk, name or fn.name).calls.extend(calls)
             if self._dispatcher is None:
                 self._dispatcher = threading.Thread(target=self._dispatch, name="millgrid-calls", daemon=True)
                 self._dispatcher.start()
             self._notify()
+        return futures
 
-    def _line(self, fn: Callable[..., Any], chunk: int, name: str) -> Line:
+    def _line(self, fn: Snapshot, chunk: int, name: str) -> Line:
         chunk = 1 if self._keeps_files or (self._single and not chunk) else chunk
-        key = (id(fn), chunk, name)
+        key = (fn.code, chunk, name)
         line = self._lines.get(key)
         if line is None:
-            if len(self._lines) > 256:
+            if len(self._lines) > 256 or len(fn.code) > LARGE_FUNCTION_BYTES:
                 self._lines = {key: line for key, line in self._lines.items() if line.calls}
             line = self._lines[key] = Line(fn, chunk, name)
+            line.seconds = self._seconds.get(line.timing_key)
         return line
 
     def _notify(self) -> None:
@@ -365,7 +385,7 @@ class GridExecutor(Executor):
     def _send(self, line: Line, chunks: list[list[Call]]) -> None:
         client = self._client
         alone = all(len(chunk) == 1 for chunk in chunks) or bool(self._options.get("retries"))
-        spec = self._specs.make(line.function, alone=alone, name=line.name)
+        spec = self._specs.make(line.function, alone=alone, copies=not line.chunk, name=line.name)
         for name in chunks[0][0].shared:
             spec.inputs.add(source=client._shared.url(name), path=f"inputs/{name}")
         self._add_calls(spec, chunks)
@@ -473,6 +493,7 @@ class GridExecutor(Executor):
             with self._changed:
                 each = found.seconds / found.count
                 line.seconds = each if line.seconds is None else (line.seconds + each) / 2
+                self._seconds[line.timing_key] = line.seconds
                 if line.probes:
                     line.probes.clear()
                     self._notify()

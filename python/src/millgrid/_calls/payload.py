@@ -145,6 +145,26 @@ def pickled_function(function: Callable[..., Any]) -> bytes:
         raise Unpicklable(f"the function `{function_name(function)}` can't be pickled: {error}", hint=hint) from error
 
 
+@dataclass(frozen=True)
+class Snapshot:
+    """A function as it was at one moment, with its globals and its object. It keeps none of them alive."""
+
+    code: bytes
+    name: str
+    called: str
+    #: The source file of a function that travels by value, and its line there.
+    file: str
+    line: int
+
+    @staticmethod
+    def of(function: Callable[..., Any]) -> Snapshot:
+        """Raises `Unpicklable` if the function can't be pickled."""
+        code = pickled_function(function)
+        file = _file_of(function) if b"cloudpickle" in code else ""
+        line = getattr(getattr(function, "__code__", None), "co_firstlineno", 0)
+        return Snapshot(code, function_name(function), called(function), file, line)
+
+
 def check(client: Client, options: CallOptions) -> jobs.JobSpec:
     """The part of a job that its options decide.
 
@@ -167,14 +187,14 @@ def check(client: Client, options: CallOptions) -> jobs.JobSpec:
     return spec
 
 
-def make_spec(client: Client, function: Callable[..., Any], options: CallOptions, *, alone: bool,
-              value: bool = False, code: bytes = b"", name: str = "") -> jobs.JobSpec:
+def make_spec(client: Client, function: Callable[..., Any] | Snapshot, options: CallOptions, *, alone: bool,
+              value: bool = False, copies: bool = False, name: str = "") -> jobs.JobSpec:
     """A job of functions but for its rows.
 
     Args:
         alone: Each task has one call, and fails as its function does.
         value: The result is for other jobs, too. The caller sets the prefix of the job's last output.
-        code: The pickled function, if it was pickled before.
+        copies: Each call of a task gets its own copy of the object that the function is bound to.
         name: The function's name, if it only stands for another one.
     """
     store = client._blobs.store
@@ -186,8 +206,9 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
         environment = replace(environment, python="python")
     if "image" not in options and not project.is_built_by_worker:
         refuse_if_nowhere(client, environment)
-    spec.name = spec.name or (name or function_name(function)).replace("{", "").replace("}", "")
-    code = code or pickled_function(function)
+    snapshot = function if isinstance(function, Snapshot) else Snapshot.of(function)
+    spec.name = spec.name or (name or snapshot.name).replace("{", "").replace("}", "")
+    code = snapshot.code
     # The runner lies in the attempt's directory, so that tasks start there and go elsewhere themselves.
     chdir, spec.chdir = spec.chdir, ""
     add_inputs(spec, options.get("inputs", {}), store, client._archives, keep_links=options.get("keep_links", False))
@@ -217,8 +238,9 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
         "store": bool(where),
         "alone": alone,
         "value": value,
-        "called": f"{called(function)} {name}",
-        "file": _file_of(function) if b"cloudpickle" in code else "",
+        "copies": copies,
+        "called": f"{snapshot.called} {name}",
+        "file": snapshot.file,
         # A small function needs no file of its own, which would have to be made for every task.
         "function": code if len(code) <= SMALL_FUNCTION_BYTES else None,
     }

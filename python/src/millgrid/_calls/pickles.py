@@ -5,12 +5,13 @@ Both sides use this: the client imports it, and tasks have it as a part of their
 
 from __future__ import annotations
 
+import io
 import os
 import pickle
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from typing import Any
 
 #: A value of up to this size travels in one piece: arguments in the row of their task, a result in a frame.
@@ -35,6 +36,38 @@ def dumps(value: Any, buffers: list[memoryview] | None) -> bytes:
 
     by_value: bytes = cloudpickle.dumps(value, 5, buffer_callback=callback)
     return by_value
+
+
+def copier(value: Any) -> Callable[[], Any]:
+    """Makes copies of a value as it is now. They share its functions and classes, and so their globals."""
+    code_types = (type(copier), type, type(os))
+    is_builtin = type(value) is type(abs) and type(value.__self__) is type(os)
+    if is_builtin or issubclass(type(value), code_types):
+        return lambda: value
+
+    import cloudpickle
+
+    kept: list[Any] = []
+
+    class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+        def persistent_id(self, one: Any) -> int | None:
+            if not issubclass(type(one), code_types):
+                return None
+            kept.append(one)
+            return len(kept) - 1
+
+    class Unpickler(pickle.Unpickler):
+        def persistent_load(self, position: int) -> Any:
+            return kept[position]
+
+    file = io.BytesIO()
+    try:
+        Pickler(file, 5).dump(value)
+    except Exception:
+        # Unpickling gave the value something that can't be copied, such as a connection.
+        return lambda: value
+    data = file.getvalue()
+    return lambda: Unpickler(io.BytesIO(data)).load()
 
 
 def store_file(path: str, data: bytes, buffers: Sequence[memoryview]) -> None:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from .ending import shut_down
     from .failures import MAX_CHARACTERS, complain, raised
-    from .pickles import INLINE_BYTES, dumps, load_file, read_parts, store_file
+    from .pickles import INLINE_BYTES, copier, dumps, load_file, read_parts, store_file
 
 
 class Refused(Exception):
@@ -171,6 +171,7 @@ class Runner:
         # Unpickling may import any module, which may call `sys.exit()`.
         try:
             self.prepare()
+            copy = copier(self.function) if len(calls) > 1 and self.head.get("copies") else None
         except BaseException as error:
             for number in range(len(calls)):
                 self.refuse(number, error)
@@ -179,6 +180,8 @@ class Runner:
         begun = time.perf_counter()
         for number, call in enumerate(calls):
             try:
+                if copy and number:
+                    self.function = copy()
                 args, kwargs = self.arguments(call)
                 if not number:
                     self.compare_modules()

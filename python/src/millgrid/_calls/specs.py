@@ -5,14 +5,13 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from .. import _names
 from .._env import Env
 from .._wire import jobs
 from . import payload
-from .payload import CallOptions
+from .payload import CallOptions, Snapshot
 
 if TYPE_CHECKING:
     from .._client import Client
@@ -36,19 +35,19 @@ class Specs:
         self._keeps = self._keeps and not _names.has_any(options)
         self._kept: dict[tuple[object, ...], tuple[float, jobs.JobSpec]] = {}
 
-    def make(self, function: Callable[..., Any], *, alone: bool, name: str) -> jobs.JobSpec:
-        """A job of this function as it is now; the caller's own.
+    def make(self, function: Snapshot, *, alone: bool, copies: bool, name: str) -> jobs.JobSpec:
+        """A job of this function; the caller's own.
 
         Args:
             alone: Each task has one call, and fails as its function does.
+            copies: See `payload.make_spec`.
             name: The function's name: it may only stand for another one.
         """
-        code = payload.pickled_function(function)
-        key = (code, name, alone, len(sys.modules), tuple(sys.path), os.getcwd())
+        key = (function, name, alone, copies, len(sys.modules), tuple(sys.path), os.getcwd())
         until, kept = self._kept.get(key, (0.0, jobs.JobSpec()))
         now = time.monotonic()
         if now >= until:
-            kept = payload.make_spec(self._client, function, self._options, alone=alone, code=code, name=name)
+            kept = payload.make_spec(self._client, function, self._options, alone=alone, copies=copies, name=name)
             if self._keeps:
                 if len(self._kept) >= KEPT:
                     self._kept.clear()
