@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import itertools
+import operator
 import os
 import sys
 import threading
@@ -48,6 +49,8 @@ T = TypeVar("T")
 
 #: Calls of one `map` that are on their way at once, unless its caller says otherwise.
 WINDOW = 20_000
+#: An input of known length is submitted whole, up to this length. A future takes about 2 KB.
+MAX_WHOLE = 1_000_000
 #: Snapshots above this size are not kept for later calls.
 LARGE_FUNCTION_BYTES = 256 << 10
 #: The time for which facts about workers are cached.
@@ -80,6 +83,8 @@ class GridExecutor(Executor):
         #: The duration of a call by `Line.timing_key`, so that a changed global needs no new probes.
         self._seconds: dict[tuple[str, int, str], float] = {}
         self._open_calls: set[Call] = set()
+        #: The function of each `map` whose default window has held back a part of its input.
+        self._unread: dict[object, str] = {}
         self._shutdown = False
         self._pid = os.getpid()
         self._dispatcher: threading.Thread | None = None
@@ -139,7 +144,7 @@ class GridExecutor(Executor):
             timeout: Seconds from now on, after which `next` raises `TimeoutError`.
             chunksize: Calls in a task; by default as many as take about a second, and always one with `outputs`.
             buffersize: Calls on their way at once. The iterables are read no further ahead, so that they may be
-                longer than memory, or endless; by default 20,000, where Python's own executors read all at once.
+                longer than memory, or endless; by default all of an input with a length of up to a million, else 20,000.
         """
         if chunksize is not None and chunksize < 1:
             raise ValueError("chunksize must be >= 1")
@@ -150,30 +155,41 @@ class GridExecutor(Executor):
         self._alive()
         deadline = None if timeout is None else time.monotonic() + timeout
         arguments = zip(*iterables)
-        window = buffersize or WINDOW
+        window = buffersize or _default_window(iterables)
         snapshot = self._snapshot(fn)
+        key = object()
 
         def submit_next(count: int) -> list[GridFuture[T]]:
             calls = [self._call(fn, args, {}) for args in itertools.islice(arguments, count)]
+            if len(calls) == count and not buffersize:
+                self._unread[key] = function_name(fn)
+            else:
+                self._unread.pop(key, None)
             return self._enqueue(snapshot, chunksize or 0, calls)
 
-        return self._results(submit_next, deque(submit_next(window)), window, deadline)
+        return self._results(key, submit_next, deque(submit_next(window)), window, deadline)
 
     def _results(
         self,
+        key: object,
         submit_next: Callable[[int], list[GridFuture[T]]],
         waiting: deque[GridFuture[T]],
         window: int,
         deadline: float | None,
     ) -> Iterator[T]:
+        refill_at = window - max(1, window // 2)
         try:
             while waiting:
                 future = waiting.popleft()
                 yield future.result(None if deadline is None else max(0.0, deadline - time.monotonic()))
                 del future
-                if len(waiting) <= window - max(1, window // 2):
+                # After a shutdown, further input raises, but only once the submitted calls have been read.
+                if len(waiting) <= refill_at and not (self._shutdown and waiting):
                     waiting.extend(submit_next(window - len(waiting)))
+                    if len(waiting) < window:
+                        refill_at = -1  # The input has ended.
         finally:
+            self._unread.pop(key, None)
             if waiting:
                 # Nobody reads these results any more. This may be any thread, which happened to collect the iterator:
                 # the calls are taken back on another one.
@@ -210,12 +226,23 @@ class GridExecutor(Executor):
             self._notify()
         try:
             if cancel_futures:
+                self._unread.clear()
                 _aside(self._take_back, calls)
+            self._warn_of_unread()
             if wait:
                 self._wait()
         except KeyboardInterrupt:
             self._leave()
             raise
+
+    def _warn_of_unread(self) -> None:
+        unread, self._unread = self._unread, {}
+        for name in list(unread.values()):
+            logger.warning(
+                "millgrid: the executor ends before `map` of `%s` has read all of its input, and the remaining calls "
+                "never run; read the results inside the `with` block, or pass a `buffersize` above the input's length",
+                name,
+            )
 
     def _wait(self) -> None:
         """Waits for the end of all calls and threads."""
@@ -654,6 +681,15 @@ class GridExecutor(Executor):
         self._forget([call for call in calls if call.future._cancel_here()])
 
 
+def _default_window(iterables: Iterable[Iterable[Any]]) -> int:
+    """A window that is larger than the input, if that is known to fit into memory."""
+    for iterable in iterables:
+        with contextlib.suppress(OverflowError, NotImplementedError):
+            if 0 < (length := operator.length_hint(iterable)) <= MAX_WHOLE:
+                return max(WINDOW, length + 1)
+    return WINDOW
+
+
 def _aside(work: Callable[..., None], *arguments: object) -> None:
     """Runs work that calls the grid on a thread that Ctrl-C can't interrupt, and waits for it.
 
@@ -679,6 +715,7 @@ def _at_exit() -> None:
         try:
             if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
                 executor._tell_interrupt("waiting for all submitted calls before exiting")
+            executor._warn_of_unread()
             executor._drain()
         except KeyboardInterrupt:
             for left in list(_EXECUTORS):
