@@ -201,7 +201,9 @@ class Client:
 
         from ._calls.remote import Calls
 
-        return Calls(self, known.id, known)
+        calls: Job = Calls(self, known.id, known)
+        calls._found_by_name = str(job_id).strip() != str(known.id)
+        return calls
 
     def jobs(
         self,

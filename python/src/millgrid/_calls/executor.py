@@ -36,6 +36,7 @@ from .calls import Call, GridFuture, Job, Line, Task, set_running, settle, settl
 from .chunks import next_tasks
 from .output import TaskStreams
 from .parameters import CALL, Parameters
+from .parts import LABEL
 from .payload import CallOptions, Pickled, Snapshot, function_name
 from .recall import recall
 from .snapshots import Snapshots
@@ -55,8 +56,6 @@ MAX_WHOLE = 1_000_000
 LARGE_FUNCTION_BYTES = 256 << 10
 #: The time for which facts about workers are cached.
 WORKERS_SECONDS = 10.0
-#: A label of all jobs of an executor.
-LABEL = "millgrid.executor"
 
 #: Python 3.12 starts no thread any more once a program has reached its end. There, the watch of an executor's jobs
 #: begins before its first call is sent, which waits for it so long.

@@ -33,7 +33,7 @@ from .._grammar import refuse
 from .._jobs import telling_interrupt
 from .._watch import ENDED_TASK, Change, pages
 from .._wire import CALLS_VARIABLE, GET_JOB, jobs
-from . import classes, pickles
+from . import classes, parts, pickles
 from .sizes import TaskSizes
 
 if TYPE_CHECKING:
@@ -315,6 +315,11 @@ def died(task: jobs.Task, name: str, number: int) -> CallFailed:
 def outcomes(client: Client, job: Job, timeout: float | None = None) -> list[Outcome]:
     """The outcomes of all calls of a job of functions, in their order; waits for them."""
     known = _job_of_calls(job)
+    parts.check_whole(job, known)
+    return _outcomes(client, job, known, timeout)
+
+
+def _outcomes(client: Client, job: Job, known: jobs.Job, timeout: float | None) -> list[Outcome]:
     read: list[list[Outcome] | None] = []
     for _ in range(LOST_RETRIES + 1):
         job.wait(timeout)
@@ -361,6 +366,7 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
     """
     deadline = None if timeout is None else time.monotonic() + timeout
     known = _job_of_calls(job)
+    parts.check_whole(job, known)
     sizes = TaskSizes(known.spec.env[CALLS_VARIABLE], known.task_count)
     _out_of_date.warn(client._grid, known)
     read: queue.SimpleQueue[tuple[int, list[Outcome] | BaseException]] = queue.SimpleQueue()
@@ -452,4 +458,4 @@ def only_result(client: Client, job: Job, timeout: float | None = None) -> Any:
 
     if job.wait(timeout).state == "skipped":
         job.raise_for_status()
-    return outcomes(client, job)[0].get()
+    return _outcomes(client, job, known, None)[0].get()
