@@ -50,7 +50,8 @@ def test_map_is_one_array_job(client: millgrid.Client) -> None:
     assert calls.results(60) == [3, 5, 6, 10]
     assert calls.task_count == 4 and [task.state for task in calls.tasks()] == ["succeeded"] * 4
     assert list(calls.tasks().to_pandas()["exit_code"]) == [0] * 4
-    assert train.map([1, 2], depth=[3, 5, 7]).results(60) == [3, 10]
+    with pytest.warns(UserWarning, match="unequal length"):
+        assert train.map([1, 2], depth=[3, 5, 7]).results(60) == [3, 10]
     assert train.map(lr=range(5), chunksize=2).results(60) == [0, 3, 6, 9, 12]
     assert train.starmap([(1,), (2,)]).progress(leave=False).results(60) == [3, 6]
 

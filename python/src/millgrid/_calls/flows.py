@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 import cloudpickle
@@ -45,6 +46,10 @@ def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs
     function, options = what, CallOptions()
     if isinstance(what, RemoteFunction):
         function, options = what.function, what.options
+    if type(function) is partial:
+        # Its constants may be results of the flow.
+        args, kwargs = (*function.args, *args), {**function.keywords, **kwargs}
+        function = function.func
     client = flow._client
     pickled, used = _pickled(flow, args, dict(kwargs), function_name(function))
     spec = payload.make_spec(client, function, options, alone=True, value=True)

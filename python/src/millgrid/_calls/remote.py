@@ -18,7 +18,7 @@ from .._errors import Unpicklable
 from .._grammar import refuse
 from .._jobs import Job
 from .._wire import CALLS_VARIABLE
-from . import payload, sizes
+from . import columns, payload, sizes
 from . import results as answers
 from .calls import GridFuture
 from .executor import GridExecutor
@@ -107,6 +107,8 @@ class RemoteFunction(Generic[P, T]):
         return self.function(*args, **kwargs)
 
     def __reduce__(self) -> str | tuple[object, ...]:
+        if isinstance(self.function, functools.partial):
+            return (_restorer(), (self.function, cloudpickle.dumps(self.options)))
         name = self.function.__qualname__
         module = sys.modules.get(self.function.__module__)
         if self.function.__module__ != "__main__" and getattr(module, name, None) is self:
@@ -121,6 +123,11 @@ class RemoteFunction(Generic[P, T]):
     def with_options(self, **options: Unpack[CallOptions]) -> RemoteFunction[P, T]:
         """The same function, with these options in addition to its own or in place of them."""
         return RemoteFunction(self.function, self._client, cast(CallOptions, {**self.options, **options}))
+
+    def partial(self, /, *args: Any, **kwargs: Any) -> RemoteFunction[..., T]:
+        """The same function with these arguments in every call, as with `functools.partial`."""
+        function: Callable[..., T] = self.function
+        return RemoteFunction(functools.partial(function, *args, **kwargs), self._client, self.options)
 
     def submit(self, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
         """Calls the function on the grid; a `concurrent.futures.Future` of its result.
@@ -144,20 +151,14 @@ class RemoteFunction(Generic[P, T]):
 
         Args:
             iterables: Of positional arguments.
-            named: Of keyword arguments.
+            named: Of keyword arguments. Pass constants with `partial`.
             product: Every combination, the first varying slowest; otherwise one of each, as long as all have some.
             max_running: Tasks that may run at once.
             chunksize: Calls in one task; always one with `outputs`.
         Raises:
             InvalidArgument: There is no call.
         """
-        combine = itertools.product if product else zip
-        names = list(named)
-        positional = len(iterables)
-        rows = combine(*iterables, *named.values())
-        return self._array(
-            ((row[:positional], dict(zip(names, row[positional:]))) for row in rows), max_running, chunksize
-        )
+        return self._array(columns.calls(iterables, named, product=product), max_running, chunksize)
 
     def starmap(
         self, arguments: Iterable[Iterable[Any]], *, max_running: int | None = None, chunksize: int = 1
