@@ -50,7 +50,7 @@ def test_futures_and_calls_of_a_flow_fetch_only_their_own_files(
 
 
 def test_no_call_has_the_value_of_another_call_or_attempt(client: millgrid.DevClient) -> None:
-    calls = millgrid.remote(client=client)(exit_at).map(range(5), [1] * 5, chunksize=3)
+    calls = millgrid.remote(client=client, retries=0)(exit_at).map(range(5), [1] * 5, chunksize=3)
     assert [one.value for one in client.job(calls.id).outcomes(60)] == [0, None, None, 3, 4]
 
     # Both workers are busy, so the retry is cancelled before it begins.

@@ -42,7 +42,7 @@ ALONE_BYTES = 4 << 10
 #: A pickled function up to this size lies in the head of its calls.
 SMALL_FUNCTION_BYTES = 16 << 10
 #: The program that tasks run, in this order; `runner.py` says more.
-_PROGRAM = "pickles.py", "failures.py", "ending.py", "runner.py", "traces.py", "returning.py", "server.py"
+_PROGRAM = "pickles.py", "failures.py", "ending.py", "crashes.py", "runner.py", "traces.py", "returning.py", "server.py"
 #: Finds an interpreter: a path that is there, or a name on the PATH.
 _LAUNCH = (
     'for p in "$@"; do case "$p" in /*) test -x "$p" || continue;; *) command -v "$p" >/dev/null 2>&1 || continue;; '
@@ -188,13 +188,14 @@ def check(client: Client, options: CallOptions) -> jobs.JobSpec:
 
 
 def make_spec(client: Client, function: Callable[..., Any] | Snapshot, options: CallOptions, *, alone: bool,
-              value: bool = False, copies: bool = False, name: str = "") -> jobs.JobSpec:
+              value: bool = False, copies: bool = False, chunks: bool = False, name: str = "") -> jobs.JobSpec:
     """A job of functions but for its rows.
 
     Args:
         alone: Each task has one call, and fails as its function does.
         value: The result is for other jobs, too. The caller sets the prefix of the job's last output.
         copies: Each call of a task gets its own copy of the object that the function is bound to.
+        chunks: Tasks have several calls, and no client sends the others again when one crashes.
         name: The function's name, if it only stands for another one.
     """
     store = client._blobs.store
@@ -238,6 +239,7 @@ def make_spec(client: Client, function: Callable[..., Any] | Snapshot, options: 
         "store": bool(where),
         "alone": alone,
         "value": value,
+        "chunks": chunks,
         "copies": copies,
         "called": f"{snapshot.called} {name}",
         "file": snapshot.file,
@@ -259,6 +261,8 @@ def make_spec(client: Client, function: Callable[..., Any] | Snapshot, options: 
     if not options.get("fresh", bool(spec.outputs)):
         spec.fork_server.group = client._group + _meaning(head, archives, spec)
     spec.answers = True
+    if chunks and not (spec.at_most_once or "retries" in options or spec.retry.rules):
+        _retry_crashes(spec)
     add_file(spec, "call.head", pickle.dumps(head, 4), store)
     if head["function"] is None:
         _add_code(client, spec, "call.function", code, where)
@@ -269,6 +273,15 @@ def make_spec(client: Client, function: Callable[..., Any] | Snapshot, options: 
     elif where:
         spec.outputs.add(glob=f"{own}results/*", prefix=where + "{job}/{index}/{attempt}/", optional=True)
     return spec
+
+
+def _retry_crashes(spec: jobs.JobSpec) -> None:
+    """Gives a crashed chunk the attempt that isolates the guilty call. Exit code 1 means that a call has raised."""
+    spec.retry.retries = 1
+    spec.retry.rules.add(cause=jobs.CAUSE_SIGNAL)
+    # A rule has at most 64 codes.
+    for first in range(2, 256, 64):
+        spec.retry.rules.add(cause=jobs.CAUSE_EXIT_CODE, exit_codes=range(first, min(first + 64, 256)))
 
 
 def _meaning(head: Mapping[str, Any], archives: Mapping[str, bytes], spec: jobs.JobSpec) -> str:

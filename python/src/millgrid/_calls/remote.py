@@ -181,7 +181,7 @@ class RemoteFunction(Generic[P, T]):
         if max_running is not None:
             options["max_running"] = max_running
         name = function_name(self.function)
-        spec = payload.make_spec(client, self.function, options, alone=True)
+        spec = payload.make_spec(client, self.function, options, alone=True, chunks=chunksize > 1)
         self._add_calls(client, spec, calls, chunksize, name)
         if options.get("outputs"):
             _sweeps.warn_of_mistakes(spec, ())

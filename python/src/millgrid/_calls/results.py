@@ -153,7 +153,8 @@ def _outcome(
         return Outcome(error=_unpublished(task, name))
     try:
         if kind == b"ok":
-            return Outcome(load(a2b_base64(words[2])))
+            data = a2b_base64(words[2])
+            return Outcome(_load_file(io.BytesIO(data)) if data.startswith(pickles.MAGIC) else load(data))
         if kind == b"raised":
             return Outcome(error=_raised(a2b_base64(words[2])))
         if kind == b"stored":
@@ -169,7 +170,17 @@ def _outcome(
         failed = Unpicklable(f"the result of `{name}` can't be unpickled here: {error}", hint=hint)
         failed.__cause__ = error
         return Outcome(error=failed)
+    if words[2] == b"died":
+        return Outcome(error=_crashed(task, name, int(words[0]), words[3].decode()))
     return Outcome(error=_refused(words[2].decode(), words[3].decode() if len(words) > 3 else "", name, task.worker))
+
+
+def _crashed(task: jobs.Task, name: str, number: int, how: str) -> InterpreterDied:
+    """The error of a call whose task went on in another interpreter."""
+    task_id = f"{task.job_id}.{task.index}"
+    message = f"call {number} of `{name}` ended its interpreter on {task.worker} (task {task_id}): {how}"
+    reason = "SIGNAL" if how.startswith("signal") else "EXIT_CODE"
+    return InterpreterDied(message, hint=f"see `millgrid logs {task_id}`", reason=reason)
 
 
 def _lacks_files(client: Client, task: jobs.Task) -> bool:
@@ -206,7 +217,11 @@ def _stored(client: Client, task: jobs.Task, file: str) -> Any:
     if not etag:
         raise ResultLost(f"can't tell which version of {url} holds the result", reason="NO_VERSION")
     _, body = client._storage.get(url, etag)
-    data, *buffers = pickles.read_parts(_Body(body))
+    return _load_file(_Body(body))
+
+
+def _load_file(file: Any) -> Any:
+    data, *buffers = pickles.read_parts(file)
     return classes.loads(data, buffers)
 
 

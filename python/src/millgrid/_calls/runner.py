@@ -6,10 +6,10 @@ for type checkers only. It loads nothing that isn't needed, so that a task start
 
 The program writes frames to standard output, a line each; what the functions write goes to standard error:
 
-    N ok BASE64               the pickled result of call N of this task
+    N ok BASE64               the pickled result of call N of this task, or the file of an earlier `stored`
     N stored NAME SIZE        the result is in the file NAME, which is published on S3
     N raised BASE64           pickled: the pickled exception or None, its traceback, and all of it as text
-    N refused WORD TEXT       the call was not tried, or its result can't be sent; `*` for N: none was
+    N refused WORD TEXT       the call was not tried, crashed, or its result can't be sent; `*` for N: none was tried
     wrote N SIZE              calls up to N, of several, have written SIZE bytes through Python's standard streams
     end COUNT SECONDS         every call was answered
 
@@ -29,12 +29,16 @@ from binascii import a2b_base64, b2a_base64
 # Importing `typing` takes a fifth of the time in which a small task runs.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
     from typing import Any, NoReturn
 
+    from .crashes import run_isolated
     from .ending import shut_down
     from .failures import MAX_CHARACTERS, complain, raised
-    from .pickles import INLINE_BYTES, copier, dumps, load_file, read_parts, store_file
+    from .pickles import INLINE_BYTES, MAGIC, copier, dumps, load_file, read_parts, store_file
+
+#: The most bytes of large results that a failing chunk writes into its log.
+MAX_RESCUED_BYTES = 16 << 20
 
 
 class Refused(Exception):
@@ -58,6 +62,8 @@ class Runner:
         self.versions: dict[str, str] = dict(self.head["modules"])
         #: Bytes that the calls have printed, and how many of them a frame has reported.
         self.printed = self.reported = 0
+        #: The duration of all calls.
+        self.seconds = 0.0
 
     def frame(self, *words: object) -> None:
         if self.printed > self.reported and isinstance(words[0], int):
@@ -166,42 +172,69 @@ class Runner:
 
         return counted
 
+    def isolates(self) -> bool:
+        """Whether this is a chunk of a map whose earlier attempt may have crashed."""
+        return bool(self.head.get("chunks")) and os.environ.get("MILLGRID_ATTEMPT", "1") != "1"
+
     def run_each(self, calls: Sequence[str | bytes]) -> bool:
-        any_raised = False
+        any_raised = run_isolated(self, calls) if self.isolates() else not all(list(self.answer_each(calls, 0)))
+        if any_raised and self.head.get("chunks"):
+            self.rescue_results(len(calls))
+        self.frame("end", len(calls), "%.6f" % self.seconds)
+        return any_raised
+
+    def rescue_results(self, count: int) -> None:
+        """Repeats large results as frames, because a task that fails publishes no files."""
+        room = MAX_RESCUED_BYTES
+        for number in range(count):
+            path = self.result_path(number)
+            if os.path.isfile(path) and (size := os.path.getsize(path)) <= room:
+                room -= size
+                with open(path, "rb") as file:
+                    data = file.read()
+                if data.startswith(MAGIC):
+                    self.frame(number, "ok", encode(data))
+
+    def result_path(self, number: int) -> str:
+        return os.path.join(self.folder, self.head.get("own", "") + "results", str(number))
+
+    def answer_each(self, calls: Sequence[str | bytes], first: int) -> Iterator[bool]:
+        """Answers the calls from number `first` on; yields for each whether it has a result."""
         # Unpickling may import any module, which may call `sys.exit()`.
         try:
             self.prepare()
             copy = copier(self.function) if len(calls) > 1 and self.head.get("copies") else None
         except BaseException as error:
-            for number in range(len(calls)):
+            for number in range(first, len(calls)):
                 self.refuse(number, error)
-            self.frame("end", len(calls), 0)
-            return True
+                yield False
+            return
         begun = time.perf_counter()
-        for number, call in enumerate(calls):
+        for number, call in enumerate(calls[first:], first):
             try:
                 if copy and number:
                     self.function = copy()
                 args, kwargs = self.arguments(call)
-                if not number:
+                if number == first:
                     self.compare_modules()
             except BaseException as error:
                 self.refuse(number, self.reason(error))
-                any_raised = True
+                yield False
                 continue
             try:
                 value = self.function(*args, **kwargs)
             except BaseException as error:
                 self.frame(number, "raised", encode(raised(error, __file__)))
-                any_raised = True
+                yield False
                 continue
             try:
                 self.answer(number, value)
             except BaseException as error:
                 self.refuse(number, error, "result")
-                any_raised = True
-        self.frame("end", len(calls), "%.6f" % (time.perf_counter() - begun))
-        return any_raised
+                yield False
+                continue
+            yield True
+        self.seconds = time.perf_counter() - begun
 
     def refuse(self, number: int, error: BaseException, word: str = "unpickle") -> None:
         if isinstance(error, Refused):
@@ -232,7 +265,7 @@ class Runner:
         elif not self.head["store"]:
             raise Refused("large", "the result has %d bytes, and no S3 location is configured" % size)
         else:
-            store_file(os.path.join(self.folder, self.head.get("own", "") + "results", str(number)), data, buffers)
+            store_file(self.result_path(number), data, buffers)
             self.frame(number, "stored", number, size)
 
 

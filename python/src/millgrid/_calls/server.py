@@ -40,6 +40,9 @@ def run_next(tasks: Tasks) -> bool:
     """Waits for a task and runs it; whether it has failed. Nothing here refers to what was unpickled for it any more
     when this returns, so that it can be collected."""
     task = load_task(tasks.become_next())
+    if task.isolates() and tasks.count > 1:
+        # Libraries that earlier tasks have loaded may not survive a fork.
+        tasks.renew()
     tasks.admit(task.head["called"])
     # Context variables that a call sets end with it.
     return tasks.new_context().run(run_task, task)

@@ -1,0 +1,52 @@
+"""Runs a chunk of a map in child processes, so that a call that ends its interpreter takes no other call along.
+
+A part of the program that tasks run (see `runner.py`).
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from .runner import Runner, end
+
+
+def run_isolated(task: Runner, calls: Sequence[str | bytes]) -> bool:
+    """Runs the calls in a child, and starts another after each crash; returns whether any call failed.
+
+    This process has loaded none of the user's code, so it is safe to fork.
+    """
+    import mmap
+    import signal
+
+    unanswered, returned, failed = range(3)
+    states = mmap.mmap(-1, len(calls))
+    begun = time.perf_counter()
+
+    while (first := states.find(bytes([unanswered]), 0)) >= 0:
+        # A stop reaches the child too, which gets its grace period before this process ends.
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        child = os.fork()
+        if not child:
+            try:
+                signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+                for number, has_returned in enumerate(task.answer_each(calls, first), first):
+                    states[number] = returned if has_returned else failed
+            finally:
+                end(False)
+
+        code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+
+        if (guilty := states.find(bytes([unanswered]), 0)) >= 0:
+            states[guilty] = failed
+            # The child may have died in the middle of a line.
+            os.write(task.frames, b"\n")
+            task.frame(guilty, "refused", "died", f"signal {-code}" if code < 0 else f"exit code {code}")
+
+    task.seconds = time.perf_counter() - begun
+    return failed in states[:]
