@@ -105,6 +105,8 @@ class Flow:
         self._client = client
         self._request = jobs.SubmitJobsRequest(request_id=request_id())
         self._submitted = False
+        #: The calls of each function that has `max_running`.
+        self._limited: dict[str, list[FlowJob]] = {}
 
     def __enter__(self) -> Flow:
         return self

@@ -132,6 +132,8 @@ class Call:
     parameters: dict[str, object] | None = None
     task: Task | None = None
     executor: GridExecutor | None = None
+    #: The call's position among all of its executor's calls.
+    number: int = 0
     #: The number of times that the result was lost with a worker.
     lost: int = 0
     #: The call is being submitted just now, and will have a task in a moment.

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import math
 import time
-from collections import deque
 
 from . import payload
 from .calls import Call, Line
@@ -14,17 +14,30 @@ TASK_SECONDS = 1.0
 TASKS_IN_A_JOB = 10_000
 
 
-def next_tasks(line: Line, slots: int) -> list[list[Call]]:
+def next_tasks(line: Line, slots: int, room: int = TASKS_IN_A_JOB, before: float = math.inf) -> list[list[Call]]:
     """Takes the calls of one job off a line, by task: all alike in what of their arguments lies on S3.
 
     Args:
         slots: How many calls the grid can run at once.
+        room: The most tasks to take.
+        before: Only calls with a lower `Call.number` are taken.
     """
-    waiting = [call for call in line.calls if not call.future.done() and not call.dropped]
+    # Calls further back can't change the result, and a limited executor comes here for every task.
+    longest = line.chunk or (1 if line.seconds is None else max(1, int(TASK_SECONDS / max(line.seconds, 1e-6))))
+    horizon = longest * max(room, 2 * slots)
+    waiting: list[Call] = []
+    while line.calls and len(waiting) < horizon and line.calls[0].number < before:
+        call = line.calls[0]
+        if waiting and (bool(call.key), call.shared) != (bool(waiting[0].key), waiting[0].shared):
+            break
+        line.calls.popleft()
+        if not call.future.done() and not call.dropped:
+            waiting.append(call)
+        elif call.executor is not None and call.future.done():
+            # Its user has cancelled or set the future.
+            call.executor._forget([call])
     large = bool(waiting) and bool(waiting[0].key)
-    shared = waiting[0].shared if waiting else ()
-    unlike = (at for at, call in enumerate(waiting) if bool(call.key) != large or call.shared != shared)
-    count = next(unlike, len(waiting))
+    count = len(waiting)
     if line.chunk:
         chunk = line.chunk
     elif line.seconds is None:
@@ -33,13 +46,13 @@ def next_tasks(line: Line, slots: int) -> list[list[Call]]:
         count = min(count, max(line.min_probes, len(line.probes)))
     else:
         fair = -(-count // (2 * slots))
-        chunk = max(1, min(fair, int(TASK_SECONDS / max(line.seconds, 1e-6))))
+        chunk = max(1, min(fair, longest))
     tasks: list[list[Call]] = []
     size = 0
     for call in waiting[:count]:
         # An argument on S3 is a task of its own.
         if not tasks or len(tasks[-1]) >= chunk or size + len(call.arguments) > payload.ROW_BYTES or large:
-            if len(tasks) >= TASKS_IN_A_JOB:
+            if len(tasks) >= min(room, TASKS_IN_A_JOB):
                 break
             tasks.append([])
             size = 0
@@ -48,6 +61,5 @@ def next_tasks(line: Line, slots: int) -> list[list[Call]]:
     if not line.chunk and line.seconds is None:
         line.probes += [call for (call,) in tasks]
         line.probed_at = time.monotonic()
-    taken = {id(call) for task in tasks for call in task}
-    line.calls = deque(call for call in waiting if id(call) not in taken)
+    line.calls.extendleft(reversed(waiting[sum(map(len, tasks)) :]))
     return tasks

@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import itertools
+import math
 import operator
 import os
 import sys
@@ -82,6 +83,10 @@ class GridExecutor(Executor):
         #: The duration of a call by `Line.timing_key`, so that a changed global needs no new probes.
         self._seconds: dict[tuple[str, int, str], float] = {}
         self._open_calls: set[Call] = set()
+        self._numbers = itertools.count()
+        #: `max_running` and `max_failures` count the tasks of all jobs.
+        self._open_tasks: set[Task] = set()
+        self._failures = 0
         #: The function of each `map` whose default window has held back a part of its input.
         self._unread: dict[object, str] = {}
         self._shutdown = False
@@ -275,7 +280,8 @@ class GridExecutor(Executor):
 
     def usable(self) -> bool:
         """Whether the executor takes calls in this process."""
-        return not self._shutdown and self._pid == os.getpid()
+        is_spent = self._has_given_up() and not self._open_calls
+        return not self._shutdown and not is_spent and self._pid == os.getpid()
 
     # Calls on their way to the grid
 
@@ -292,7 +298,7 @@ class GridExecutor(Executor):
         key, data = "", arguments.data
         if arguments.size > payload.INLINE_BYTES:
             key, data = payload.upload(self._client, arguments), b""
-        call = Call(future, data, key, arguments.shared, executor=self)
+        call = Call(future, data, key, arguments.shared, executor=self, number=next(self._numbers))
         if self._keeps_files:
             call.parameters = Parameters(fn).row(args, kwargs)
         future._call = call
@@ -353,19 +359,16 @@ class GridExecutor(Executor):
 
     def _dispatch(self) -> None:
         while True:
-            with self._changed:
-                ready: Line | None = None
-                while ready is None:
-                    waits = [(at, line) for line in self._lines.values() if (at := line.ready_at()) is not None]
-                    now = time.monotonic()
-                    ready = next((line for at, line in waits if at <= now), None)
-                    if ready is None:
-                        if self._shutdown and not waits and not self._open_calls:
-                            self._readers.shutdown(wait=False)
-                            self._watch.stop()
-                            return
-                        soonest = min((at for at, _ in waits), default=None)
-                        self._has_work.wait(None if soonest is None else soonest - now)
+            ready = self._next_line()
+            if ready is None:
+                self._readers.shutdown(wait=False)
+                self._watch.stop()
+                return
+            if self._has_given_up():
+                with self._changed:
+                    unsent, ready.calls = ready.calls, deque()
+                self._elsewhere(self._abandon, list(unsent))
+                continue
             tasks: list[list[Call]] = []
             try:
                 slots = self._known_slots()
@@ -382,12 +385,33 @@ class GridExecutor(Executor):
                         ready.calls.clear()
                 self._fail(calls, error)
 
+    def _next_line(self) -> Line | None:
+        """Waits for a line whose calls may be sent; none once the executor's work is over."""
+        with self._changed:
+            while self._open_calls or not self._shutdown:
+                if 0 < self._specs.max_running <= len(self._open_tasks):
+                    self._has_work.wait()
+                elif ready := self._ready_lines():
+                    return min(ready, key=lambda line: line.calls[0].number)
+                else:
+                    times = [at for line in self._lines.values() if (at := line.ready_at()) is not None]
+                    self._has_work.wait(min(times) - time.monotonic() if times else None)
+            return None
+
+    def _ready_lines(self) -> list[Line]:
+        now = time.monotonic()
+        return [line for line in self._lines.values() if (at := line.ready_at()) is not None and at <= now]
+
     def _take(self, line: Line, slots: int) -> list[list[Call]]:
         """The next tasks of a line."""
-        # Futures of calls that wait may have been cancelled or set by their users.
-        self._open_calls.difference_update(call for call in line.calls if call.future.done())
-        self._notify()
-        tasks = next_tasks(line, slots)
+        if self._has_given_up():
+            return []
+        if limit := self._specs.max_running:
+            # Calls start in the order of their submits, whatever their functions.
+            others = (other.calls[0].number for other in self._ready_lines() if other is not line)
+            tasks = next_tasks(line, min(slots, limit), limit - len(self._open_tasks), min(others, default=math.inf))
+        else:
+            tasks = next_tasks(line, slots)
         for task in tasks:
             for call in task:
                 call.sending = True
@@ -416,6 +440,8 @@ class GridExecutor(Executor):
             spec.inputs.add(source=client._shared.url(name), path=f"inputs/{name}")
         self._add_calls(spec, chunks)
         spec.labels[LABEL] = self.id
+        if spec.max_failures:
+            spec.max_failures = max(1, spec.max_failures - self._failures)
         client._resolve_worker_names([spec])
         begun = self._watch.begin()
         job = Job(line, [])
@@ -426,6 +452,7 @@ class GridExecutor(Executor):
             for index, chunk in enumerate(chunks):
                 task = Task(job, index, chunk)
                 job.tasks.append(task)
+                self._open_tasks.add(task)
                 for call in chunk:
                     call.task, call.sending = task, False
             self._notify()
@@ -467,6 +494,8 @@ class GridExecutor(Executor):
                     if task.ended or (task.attempt and task.attempt >= news.attempt):
                         continue
                     task.attempt, task.ended = news.attempt, True
+                if news.state == jobs.TASK_STATE_FAILED:
+                    self._count_failure()
                 plain = None if self._streams else results.plain_answers(self._client, news, job.line.name)
                 if plain is not None:
                     self._read(task, news, plain)
@@ -543,6 +572,8 @@ class GridExecutor(Executor):
                 again.append(call)
                 continue
             ended.append((call, outcome))
+        if news.state == jobs.TASK_STATE_SUCCEEDED and any(outcome.error is not None for _, outcome in ended):
+            self._count_failure()
         self._finish(task, ended, again, quickly=plain is not None)
 
     def _left_by_recall(self, task: Task, calls: list[Call]) -> list[Call]:
@@ -581,6 +612,10 @@ class GridExecutor(Executor):
             if again:
                 line = task.job.line
                 self._line(line.function, chunk, line.name).calls.extendleft(reversed(again))
+            self._open_tasks.discard(task)
+            if self._specs.max_running:
+                # A callback may wait for the call that gets this task's place.
+                self._has_work.notify()
             task.job.open -= 1
             if task.job.open == 0 and task.job.subscription is not None:
                 task.job.subscription.close()
@@ -629,10 +664,30 @@ class GridExecutor(Executor):
         with self._changed:
             for call in calls:
                 call.sending = False
+                if call.task is not None:
+                    self._open_tasks.discard(call.task)
             self._notify()
         self._settle_elsewhere([(call, results.Outcome(error=error)) for call in calls])
 
     # Taking calls back
+
+    def _has_given_up(self) -> bool:
+        return 0 < self._specs.max_failures <= self._failures
+
+    def _count_failure(self) -> None:
+        with self._changed:
+            self._failures += 1
+            if self._failures != self._specs.max_failures:
+                return
+            calls = list(self._open_calls)
+        logger.warning("millgrid: `max_failures=%d` is reached; further calls are cancelled", self._specs.max_failures)
+        self._elsewhere(self._take_back, calls)
+
+    def _abandon(self, calls: list[Call]) -> None:
+        """Ends unsent calls. One that was to be sent again counts as running, and can only fail."""
+        self._cancelled(calls)
+        outcome = results.Outcome(error=CancelledError("the executor has reached `max_failures`"))
+        self._settle([(call, outcome) for call in calls])
 
     def _cancel(self, call: Call) -> bool:
         if not call.future.done():

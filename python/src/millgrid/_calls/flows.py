@@ -73,7 +73,12 @@ def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs
         add_rows(spec, [payload.row([pickled.data])], client._blobs.store)
     success = jobs.DEPENDENCY_CONDITION_SUCCESS
     edges = [(job, success, ()) for job in used.values()]
+    # Each call is a job, so `max_running` becomes that many chains of calls.
+    earlier = flow._limited.setdefault(spec.name, []) if spec.max_running else []
+    if 0 < spec.max_running <= len(earlier) and earlier[-spec.max_running]._position not in used:
+        edges.append((earlier[-spec.max_running], jobs.DEPENDENCY_CONDITION_ANY, ()))
     job = flow._add(spec, edges, cast("type[FlowJob]", FlowCall))
+    earlier.append(job)
     job._streams_output = options.get("stream_output", False)
     return job
 

@@ -66,6 +66,8 @@ class CallOptions(Needs, ImageOptions, ProjectOptions, total=False):
     outputs: Sequence[str] | Mapping[str, str | Output]
     #: Print what the calls print while they run, in your terminal or notebook.
     stream_output: bool
+    #: Another name for `max_running`, as in `ProcessPoolExecutor`.
+    max_workers: int | None
 
 
 @dataclass(frozen=True)
@@ -179,6 +181,12 @@ def check(client: Client, options: CallOptions) -> jobs.JobSpec:
     if project.env is not None and options.get("python"):
         raise refuse("python", "`env` already chooses the Python environment", "give one of the two")
     spec = needs(_names.with_numbers(client._grid, options), client.settings.queue, project.variables)
+    if (max_workers := options.get("max_workers")) is not None:
+        if not isinstance(max_workers, int) or not 0 < max_workers < 2**32:
+            raise refuse("max_workers", f"{max_workers!r} is not a whole number from 1 to {2**32 - 1}")
+        if spec.max_running not in (0, max_workers):
+            raise refuse("max_workers", "it is another name for `max_running`, which differs", "give one of the two")
+        spec.max_running = max_workers
     add_image(spec, options)
     add_outputs(spec, options.get("outputs") or ())
     if "image" in options and "entrypoint" not in options:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import os
 import sys
 import threading
 import warnings
@@ -179,6 +180,7 @@ class RemoteFunction(Generic[P, T]):
         client = self._client or _default.client()
         options: CallOptions = {**self.options}
         if max_running is not None:
+            options.pop("max_workers", None)
             options["max_running"] = max_running
         name = function_name(self.function)
         spec = payload.make_spec(client, self.function, options, alone=True, chunks=chunksize > 1)
@@ -232,6 +234,8 @@ class RemoteFunction(Generic[P, T]):
         with self._lock:
             executor = self._executors.get(id(client))
             if executor is None or not executor.usable():
+                if executor is not None and executor._pid == os.getpid():
+                    executor.shutdown(wait=False)
                 executor = self._executors[id(client)] = GridExecutor(client, self.options)
             return executor
 

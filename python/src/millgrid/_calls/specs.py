@@ -27,7 +27,10 @@ class Specs:
 
     def __init__(self, client: Client, options: CallOptions) -> None:
         # Wrong options are told at once.
-        self.resources = payload.check(client, options).resources
+        checked = payload.check(client, options)
+        self.resources = checked.resources
+        self.max_running = checked.max_running
+        self.max_failures = checked.max_failures
         self._client = client
         self._options = options
         # Jobs with files that travel along are made anew each time: the files may have changed.
