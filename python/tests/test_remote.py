@@ -202,8 +202,7 @@ def test_large_arguments_of_a_map_go_through_s3(client: millgrid.Client) -> None
     calls = millgrid.remote(total).map(arrays)
     assert list(calls) == [20, 100_000, 6]
     assert calls.task_count == 3 and millgrid.remote(len).map([b"x" * 200_000]).results(60) == [200_000]
-    with pytest.raises(millgrid.Unpicklable, match="in one task\nhint: use a smaller `chunksize`"):
-        millgrid.remote(total).map(arrays, chunksize=2)
+    assert millgrid.remote(total).map(arrays, chunksize=2).results(60) == [20, 100_000, 6]
 
 
 def test_inline_calls_come_alike(inline: None) -> None:

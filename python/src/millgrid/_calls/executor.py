@@ -436,8 +436,7 @@ class GridExecutor(Executor):
         client = self._client
         alone = all(len(chunk) == 1 for chunk in chunks) or bool(self._options.get("retries"))
         spec = self._specs.make(line.function, alone=alone, copies=not line.chunk, name=line.name)
-        for name in chunks[0][0].shared:
-            spec.inputs.add(source=client._shared.url(name), path=f"inputs/{name}")
+        client._shared.add_inputs(spec, chunks[0][0].shared)
         self._add_calls(spec, chunks)
         spec.labels[LABEL] = self.id
         if spec.max_failures:

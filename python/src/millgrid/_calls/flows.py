@@ -15,8 +15,10 @@ from .._grammar import refuse
 from .._spec import add_rows
 from .._wire import REVISION_RULES, jobs
 from . import payload
+from .packing import Packer
 from .payload import CallOptions, Pickled, function_name
 from .remote import RemoteFunction
+from .shared import SHARED_BYTES
 
 if TYPE_CHECKING:
     from .._flow import Flow
@@ -65,6 +67,7 @@ def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs
             spec.inputs.add(source=f"job:0/{value}", path=f"inputs/{number}", jobs_back=position - number)
         else:
             spec.inputs.add(source=f"{where}{number}/value", path=f"inputs/{number}")
+    client._shared.add_inputs(spec, pickled.shared)
     # A row would make the job an array, whose files have a directory for its one index.
     if pickled.size > payload.INLINE_BYTES or options.get("outputs"):
         key = payload.upload(client, pickled)
@@ -96,6 +99,8 @@ def _pickled(
     except Exception as error:
         raise Unpicklable(f"an argument of `{name}` can't be pickled: {error}") from error
     pickled = Pickled(file.getvalue(), tuple(buffers))
+    if pickled.size >= SHARED_BYTES:
+        return payload.packed(args, kwargs, Packer(flow._client._shared, pickler.persistent_id)), pickler.used
     if buffers and pickled.size <= payload.INLINE_BYTES:
         # Small buffers are copied, so that the arguments make one row.
         whole = io.BytesIO()

@@ -9,7 +9,7 @@ import numbers
 from collections.abc import Callable, Mapping
 from typing import Any
 
-#: The last member of a row: the pickled arguments, or their key on S3. Coordinators leave it out of `Task.row`.
+#: The member of a row with the pickled arguments, or their key on S3. Coordinators end `Task.row` before it.
 CALL = "millgrid.call"
 #: A row shows this many arguments, of this many characters each. It must fit an environment variable with the pickle.
 MAX_ARGUMENTS, MAX_CHARACTERS = 12, 80

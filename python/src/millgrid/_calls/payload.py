@@ -8,7 +8,7 @@ import os
 import pickle
 import platform
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from importlib import resources
@@ -27,6 +27,7 @@ from .._spec import ImageOptions, Needs, Output, ProjectOptions, add_image, add_
 from .._wire import CALLS_VARIABLE, jobs, request_id
 from . import making, pickles, support
 from .fit import refuse_if_nowhere
+from .packing import Packer
 from .shared import SHARED_BYTES, Shared
 
 if TYPE_CHECKING:
@@ -87,11 +88,13 @@ class Pickled:
         return len(self.data) + sum(buffer.nbytes for buffer in self.buffers)
 
 
-def pickled(args: tuple[Any, ...], kwargs: Mapping[str, Any], name: str, shared: Shared | None = None) -> Pickled:
+def pickled(
+    args: tuple[Any, ...], kwargs: Mapping[str, Any], name: str, shared: Shared | Packer | None = None
+) -> Pickled:
     """Pickles the arguments of one call.
 
     Args:
-        shared: Where large buffers go that other calls may have, too.
+        shared: Where large buffers go that other calls may have, too; the calls of a chunk have one packer.
     Raises:
         Unpicklable: The arguments can't be pickled.
     """
@@ -104,10 +107,16 @@ def pickled(args: tuple[Any, ...], kwargs: Mapping[str, Any], name: str, shared:
         raise Unpicklable(f"{culprit} of `{name}` can't be pickled: {error}", hint=hint) from error
     if buffers and len(data) + sum(buffer.nbytes for buffer in buffers) <= INLINE_BYTES:
         return Pickled(pickles.dumps((args, dict(kwargs)), None))
-    if shared is None or not any(buffer.nbytes >= SHARED_BYTES for buffer in buffers):
-        return Pickled(data, tuple(buffers))
-    data, buffers, names = shared.pickled((args, dict(kwargs)))
-    return Pickled(data, tuple(buffers), shared=names)
+    whole = Pickled(data, tuple(buffers))
+    if shared is None or whole.size < SHARED_BYTES:
+        return whole
+    return packed(args, kwargs, Packer(shared) if isinstance(shared, Shared) else shared)
+
+
+def packed(args: tuple[Any, ...], kwargs: Mapping[str, Any], packer: Packer) -> Pickled:
+    """Pickles large arguments, and stores the parts that other calls may have too."""
+    data, buffers = packer.pack(args, dict(kwargs))
+    return Pickled(data, tuple(buffers), shared=tuple(sorted(packer.names)))
 
 
 def _culprit(args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
@@ -253,6 +262,7 @@ def make_spec(client: Client, function: Callable[..., Any] | Snapshot, options: 
         "file": snapshot.file,
         # A small function needs no file of its own, which would have to be made for every task.
         "function": code if len(code) <= SMALL_FUNCTION_BYTES else None,
+        "shared_function": client._shared.put(memoryview(code)) if where and len(code) > MAX_LOCAL_FILE_BYTES else "",
     }
     spec.env[CALLS_VARIABLE] = "1"
     spec.env["MILLGRID_CALL_FILE"] = _FILE
@@ -272,7 +282,9 @@ def make_spec(client: Client, function: Callable[..., Any] | Snapshot, options: 
     if chunks and not (spec.at_most_once or "retries" in options or spec.retry.rules):
         _retry_crashes(spec)
     add_file(spec, "call.head", pickle.dumps(head, 4), store)
-    if head["function"] is None:
+    if head["shared_function"]:
+        client._shared.add_inputs(spec, [head["shared_function"]])
+    elif head["function"] is None:
         _add_code(client, spec, "call.function", code, where)
     for name in head["archives"]:
         _add_code(client, spec, name, archives[name], where)
@@ -340,9 +352,31 @@ def add_named_rows(client: Client, spec: jobs.JobSpec, rows: Iterable[Mapping[st
         client._archives.add_task_files(spec, task_files.found, client._blobs.store, keep_links=keep_links)
 
 
-def add_large(client: Client, spec: jobs.JobSpec, column: str = "key") -> None:
+def add_large(client: Client, spec: jobs.JobSpec, column: str = "key", *, chunks: bool = False) -> None:
     """Makes a job of calls whose arguments lie on S3: each row has their key in this column."""
-    spec.inputs.add(source=f"{client._storage.prefix}arguments/{{{column}}}", path="call.arguments")
+    path = "call.chunk" if chunks else "call.arguments"
+    spec.inputs.add(source=f"{client._storage.prefix}arguments/{{{column}}}", path=path)
+
+
+def joined(calls: Sequence[Pickled]) -> Pickled:
+    """A chunk for `upload`: each of its parts is the file of one call."""
+    files = [b"".join([*pickles.head_of([one.data, *one.buffers]), one.data, *one.buffers]) for one in calls]
+    return Pickled(files[0], tuple(map(memoryview, files[1:])))
+
+
+def add_shared(client: Client, spec: jobs.JobSpec, tasks: Sequence[Collection[str]]) -> list[dict[str, str]]:
+    """Has each task download the shared parts that it needs, and no others; returns more columns for each row."""
+    common = set(tasks[0]).intersection(*tasks) if tasks else set()
+    count = max(map(len, tasks), default=0) - len(common)
+    columns = [f"millgrid.part{number}" for number in range(count)]
+    client._shared.add_inputs(spec, [*sorted(common), *(f"{{{column}}}" for column in columns)])
+    if not columns:
+        return [{}] * len(tasks)
+
+    # Every task has every input, so tiny objects fill the columns that it doesn't need.
+    spare = max(map(len, tasks)) - min(map(len, tasks))
+    fillers = [client._shared.put(memoryview(bytes([number]))) for number in range(spare)]
+    return [dict(zip(columns, [*sorted(set(names) - common), *fillers])) for names in tasks]
 
 
 def upload(client: Client, call: Pickled) -> str:

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 INLINE_BYTES = 64 << 10
 #: The first bytes of a file with a value.
 MAGIC = b"millgrid1"
+#: The directory of a task with the buffers that calls share.
+SHARED_FOLDER = "millgrid_shared"
 
 
 def dumps(value: Any, buffers: list[memoryview] | None) -> bytes:

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overlo
 import cloudpickle
 
 from .. import _default, _sweeps
-from .._errors import Unpicklable
 from .._grammar import refuse
 from .._jobs import Job
 from .._wire import CALLS_VARIABLE
@@ -24,6 +23,7 @@ from . import results as answers
 from .calls import GridFuture
 from .executor import GridExecutor
 from .inline import InlineCalls, inline_future
+from .packing import Packer
 from .parameters import CALL, Parameters
 from .payload import CallOptions, function_name
 
@@ -205,29 +205,38 @@ class RemoteFunction(Generic[P, T]):
         tasks: list[list[payload.Pickled]] = []
         parameters = Parameters(self.function)
         rows: list[dict[str, object]] = []
+        counts: list[int] = []
+        shared: list[tuple[str, ...]] = []
         large = False
+
+        def upload(task: list[payload.Pickled]) -> str:
+            return task[0].key or payload.upload(client, payload.joined(task) if chunksize > 1 else task[0])
+
         while chunk := list(itertools.islice(calls, chunksize)):
-            arguments = [payload.pickled(args, kwargs, name) for args, kwargs in chunk]
-            size = sum(one.size for one in arguments)
+            packer = Packer(client._shared)
+            arguments = [payload.pickled(args, kwargs, name, packer) for args, kwargs in chunk]
+            size = sum(one.size for one in arguments) + 6 * (len(chunk) - 1)  # A row also has their lengths.
+            counts.append(len(chunk))
+            shared.append(tuple(packer.names))
             tasks.append(arguments)
             rows.append(parameters.row(*chunk[0]) if chunksize == 1 else {})
             if size <= payload.ROW_BYTES and not any(one.buffers for one in arguments):
                 continue
-            if chunksize > 1:
-                hint = "use a smaller `chunksize`; with `chunksize=1`, larger arguments go through S3"
-                raise Unpicklable(f"arguments of `{name}` have {size} bytes, 92 KiB at most in one task", hint=hint)
             if not large:
                 # Without a store for large arguments, this raises before anything is sent.
-                payload.add_large(client, spec, CALL)
+                payload.add_large(client, spec, CALL, chunks=chunksize > 1)
                 large = True
             # Large arguments go to S3 at once, and don't stay in memory.
-            tasks[-1] = [payload.Pickled(b"", key=payload.upload(client, arguments[0]))]
+            tasks[-1] = [payload.Pickled(b"", key=upload(arguments))]
         sent: Iterable[str] = (payload.row(one.data for one in task) for task in tasks)
         if large:
             with ThreadPoolExecutor(_UPLOADS, "millgrid-uploads") as uploads:
-                sent = list(uploads.map(lambda task: task[0].key or payload.upload(client, task[0]), tasks))
-        spec.env[CALLS_VARIABLE] = sizes.encode(map(len, tasks))
-        payload.add_named_rows(client, spec, ({**row, CALL: call} for row, call in zip(rows, sent)), self.options)
+                sent = list(uploads.map(upload, tasks))
+        spec.env[CALLS_VARIABLE] = sizes.encode(counts)
+        parts = payload.add_shared(client, spec, shared)
+        # Coordinators show a row only up to `CALL`.
+        whole_rows = ({**row, CALL: call, **own} for row, call, own in zip(rows, sent, parts))
+        payload.add_named_rows(client, spec, whole_rows, self.options)
 
     def _executor(self) -> GridExecutor:
         client = self._client or _default.client()

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from .crashes import run_isolated
     from .ending import shut_down
     from .failures import MAX_CHARACTERS, complain, raised
-    from .pickles import INLINE_BYTES, MAGIC, copier, dumps, load_file, read_parts, store_file
+    from .pickles import INLINE_BYTES, MAGIC, SHARED_FOLDER, copier, dumps, load_file, read_parts, store_file
 
 #: The most bytes of large results that a failing chunk writes into its log.
 MAX_RESCUED_BYTES = 16 << 20
@@ -110,6 +110,8 @@ class Runner:
         code = self.head["function"]
         if code is not None:
             return pickle.loads(code)
+        if self.head["shared_function"]:
+            return pickle.loads(load_shared(self.folder, self.head["shared_function"]))
         with open(os.path.join(self.folder, "call.function"), "rb") as file:
             return pickle.load(file)
 
@@ -138,17 +140,28 @@ class Runner:
         large = os.path.join(self.folder, "call.arguments")
         if os.access(large, os.F_OK):
             return [large]
-        # In a row with readable arguments, the pickle is the last member. Decoding skips the quotes and the brace.
-        entry = os.environb[b"MILLGRID_ENTRY"].rpartition(b'"millgrid.call":')[2]
+        chunk = os.path.join(self.folder, "call.chunk")
+        if self.head.get("chunks") and os.access(chunk, os.F_OK):
+            with open(chunk, "rb") as file:
+                return [bytes(part) for part in read_parts(file)]
+        # In a row with readable arguments, the pickle follows them. Decoding skips the quotes and the brace.
+        entry = os.environb[b"MILLGRID_ENTRY"].rpartition(b'"millgrid.call":')[2].partition(b",")[0]
         calls: list[bytes] = pickle.loads(a2b_base64(entry))
         return calls
 
     def arguments(self, call: str | bytes) -> Any:
-        if isinstance(call, str):
-            with open(call, "rb") as file:
+        if isinstance(call, str) or call.startswith(MAGIC):
+            with open(call, "rb") if isinstance(call, str) else io.BytesIO(call) as file:
                 data, *buffers = read_parts(file)
-            return Values(data, self.folder, buffers).load()
-        return Values(call, self.folder).load()
+            loaded = Values(data, self.folder, buffers).load()
+        else:
+            loaded = Values(call, self.folder).load()
+        if type(loaded) is not list:
+            return loaded
+        # These are consecutive pickles or their names, and the last has the arguments: see `packing.py`.
+        pieces = (load_shared(self.folder, one) if isinstance(one, str) else one for one in loaded)
+        values = Values(b"".join(pieces), self.folder)
+        return [values.load() for _ in loaded][-1]
 
     def run(self) -> bool:
         """Runs every call in turn; returns whether any raised."""
@@ -276,8 +289,14 @@ class Values(pickle.Unpickler):
         pickle.Unpickler.__init__(self, io.BytesIO(data), buffers=buffers)
         self.folder = folder
 
-    def persistent_load(self, name: str) -> Any:
+    def persistent_load(self, name: str | tuple[str]) -> Any:
+        if isinstance(name, tuple):
+            return load_shared(self.folder, name[0])
         return load_file(os.path.join(self.folder, "inputs", name))
+
+
+def load_shared(folder: str, name: str) -> Any:
+    return load_file(os.path.join(folder, SHARED_FOLDER, name))
 
 
 def is_year(major: str) -> bool:

@@ -5,18 +5,14 @@ S3 once for each client, by their hash.
 from __future__ import annotations
 
 import hashlib
-import io
 import pickle
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any
-
-import cloudpickle
 
 from .._storage import Storage
-from .._wire import request_id
+from .._wire import jobs, request_id
 from . import pickles
 
 #: Smaller buffers travel with each call.
@@ -26,6 +22,11 @@ SHARED_BYTES = 1 << 20
 KNOWN_SECONDS = 24 * 3600.0
 #: The pickle of a buffer that lies beside it, and that may be written to once it is unpickled.
 _BUFFER = pickle.dumps(pickle.PickleBuffer(bytearray()), 5, buffer_callback=lambda _: None)
+
+
+def name_of(buffer: memoryview) -> str:
+    """The name under which a buffer is stored."""
+    return hashlib.sha256(buffer).hexdigest()
 
 
 @dataclass
@@ -54,7 +55,7 @@ class Shared:
         Raises:
             StorageError: There is no S3, or it said no.
         """
-        name = hashlib.sha256(buffer).hexdigest()
+        name = name_of(buffer)
         now = time.monotonic()
         with self._lock:
             if len(self._stored) > 10_000:
@@ -67,35 +68,7 @@ class Shared:
                 stored.until = time.monotonic() + KNOWN_SECONDS
         return name
 
-    def pickled(self, value: Any) -> tuple[bytes, list[memoryview], tuple[str, ...]]:
-        """Pickles a value; returns the pickle, its out-of-band buffers, and the names of the stored buffers."""
-        file, buffers = io.BytesIO(), list[memoryview]()
-        pickler = _Pickler(file, self, buffers)
-        pickler.dump(value)
-        return file.getvalue(), buffers, tuple(sorted(pickler.names))
-
-
-class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-    """Leaves names in place of large buffers; the runner reads them from files that were staged. Small ones are copied,
-    so that what may travel in a row is one piece."""
-
-    def __init__(self, file: io.BytesIO, shared: Shared, buffers: list[memoryview]) -> None:
-        def is_copied(buffer: pickle.PickleBuffer) -> bool:
-            raw = buffer.raw()
-            if raw.nbytes > pickles.INLINE_BYTES:
-                buffers.append(raw)
-            return raw.nbytes <= pickles.INLINE_BYTES
-
-        super().__init__(file, protocol=5, buffer_callback=is_copied)
-        self._shared = shared
-        self.names: set[str] = set()
-
-    def persistent_id(self, one: object) -> str | None:
-        if type(one) is not pickle.PickleBuffer:
-            return None
-        buffer = one.raw()
-        if buffer.nbytes < SHARED_BYTES:
-            return None
-        name = self._shared.put(buffer)
-        self.names.add(name)
-        return name
+    def add_inputs(self, spec: jobs.JobSpec, names: Iterable[str]) -> None:
+        """Has these buffers staged for a job's tasks. A name may be a placeholder."""
+        for name in names:
+            spec.inputs.add(source=self.url(name), path=f"{pickles.SHARED_FOLDER}/{name}")

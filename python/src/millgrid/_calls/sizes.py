@@ -20,7 +20,7 @@ class TaskSizes:
     """Reads that value. Before release 0.4 it was the size of all tasks but the last."""
 
     def __init__(self, text: str, task_count: int) -> None:
-        runs = [(int(size), int(tasks)) for size, tasks in re.findall(r"([0-9]{1,4})x([0-9]{1,9})", text)]
+        runs = [(int(size), int(tasks)) for size, tasks in re.findall(r"([0-9]{1,9})x([0-9]{1,9})", text)]
         if not runs:
             size = int(text) if re.fullmatch("[0-9]{1,4}", text) else 1
             runs = [(size, task_count - 1), (1, 1)]
