@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from concurrent.futures import BrokenExecutor
+from concurrent.futures.process import BrokenProcessPool
+from pickle import PicklingError
 
 from ._text import one_line, printable
 
@@ -174,12 +176,12 @@ class MissingModule(CallFailed, ImportError):
     """The function needs a module that the worker's Python doesn't have."""
 
 
-class Unpicklable(CallFailed, TypeError):
+class Unpicklable(CallFailed, TypeError, PicklingError):
     """A function, an argument or a result can't be sent."""
 
 
-class InterpreterDied(CallFailed):
-    """A call ended its interpreter."""
+class InterpreterDied(CallFailed, BrokenProcessPool):
+    """A call ended its interpreter. Unlike a process pool, its executor stays usable."""
 
 
 class ResultLost(CallFailed):
