@@ -44,7 +44,7 @@ class GridFuture(Future[T]):
         call = self._call
         if call is None or call.executor is None:
             return super().cancel()
-        return call.executor._cancel(call)
+        return call.executor._cancel(call, self)
 
     def _cancel_here(self) -> bool:
         done = super().cancel()
@@ -118,6 +118,11 @@ class GridFuture(Future[T]):
         return output.of_task(grid, task.job.job_id, task.index, follow=follow)
 
 
+#: Stands for the future of a call that has ended.
+_RELEASED: GridFuture[None] = GridFuture()
+_RELEASED.set_result(None)
+
+
 @dataclass(eq=False)
 class Call:
     """A call and where it is: in its function's line while `task` is none."""
@@ -140,6 +145,12 @@ class Call:
     sending: bool = False
     #: The call is being cancelled: it isn't sent any more, nor sent again when its task is cancelled.
     dropped: bool = False
+
+    def release(self) -> None:
+        """Lets go of an ended call's arguments and result, which any other future of its job would keep alive."""
+        if self.future._state == "FINISHED":
+            self.future = _RELEASED
+            self.arguments = b""
 
 
 @dataclass(eq=False)

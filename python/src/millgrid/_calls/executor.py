@@ -21,6 +21,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import CancelledError, Executor, ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from html import escape
 from types import TracebackType
@@ -618,6 +619,9 @@ class GridExecutor(Executor):
             task.job.open -= 1
             if task.job.open == 0 and task.job.subscription is not None:
                 task.job.subscription.close()
+            if task.job.open == 0 and len(task.job.line.function.code) > payload.SMALL_FUNCTION_BYTES:
+                # Futures keep their job alive, which has no more use for the pickle.
+                task.job.line = Line(replace(task.job.line.function, code=b""), chunk, task.job.line.name)
         if quickly:
             done = [(call, outcome) for call, outcome in ended if settle_quietly(call.future, outcome)]
             self._forget(call for call, _ in done)
@@ -638,7 +642,9 @@ class GridExecutor(Executor):
 
     def _forget(self, calls: Iterable[Call]) -> None:
         with self._changed:
-            self._open_calls.difference_update(calls)
+            for call in calls:
+                self._open_calls.discard(call)
+                call.release()
             self._notify()
 
     def _settle_elsewhere(self, ended: list[tuple[Call, results.Outcome]]) -> None:
@@ -688,10 +694,10 @@ class GridExecutor(Executor):
         outcome = results.Outcome(error=CancelledError("the executor has reached `max_failures`"))
         self._settle([(call, outcome) for call in calls])
 
-    def _cancel(self, call: Call) -> bool:
-        if not call.future.done():
+    def _cancel(self, call: Call, future: GridFuture[Any]) -> bool:
+        if not future.done():
             self._take_back([call])
-        return call.future.cancelled()
+        return future.cancelled()
 
     def _take_back(self, calls: list[Call]) -> None:
         """Cancels calls that have not begun. That cancels whole tasks: their other calls are sent again."""
