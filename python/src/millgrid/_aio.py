@@ -355,7 +355,7 @@ class AsyncClient:
         return await asyncio.to_thread(self.sync.leader)
 
     def executor(self, **options: Unpack[CallOptions]) -> GridExecutor:
-        """An executor; await its calls with `loop.run_in_executor(executor, f, x)` or `asyncio.wrap_future`."""
+        """An executor, whose futures you can await."""
         return self.sync.executor(**options)
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
-from .._errors import MillgridError
+from .._errors import MillgridError, Unpicklable
 from .._fetch.fetch import fetch
 from .._fetch.listing import JobFiles, Selection, one_task
 from .._logs import LogLine
@@ -45,6 +45,15 @@ class GridFuture(Future[T]):
         if call is None or call.executor is None:
             return super().cancel()
         return call.executor._cancel(call, self)
+
+    def __await__(self) -> Generator[Any, None, T]:
+        import asyncio
+
+        return asyncio.wrap_future(self).__await__()
+
+    def __reduce__(self) -> NoReturn:
+        hint = "pass `future.result()`, or use `client.flow(...)`: in flows, a call can be an argument of another"
+        raise Unpicklable("a future can't leave its process", hint=hint)
 
     def _cancel_here(self) -> bool:
         done = super().cancel()

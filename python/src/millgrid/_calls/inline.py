@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Executor
+from concurrent.futures import Executor, ThreadPoolExecutor
+from types import CoroutineType
 from typing import Any, NoReturn, TypeVar
 
 from .._errors import MillgridError, RemoteTraceback, Unpicklable
@@ -24,6 +26,10 @@ def outcome(function: Callable[..., Any], args: Iterable[Any], kwargs: dict[str,
         return results.Outcome(error=error)
     try:
         value = copy(*own_args, **own_kwargs)
+        if isinstance(value, CoroutineType):
+            # This thread may have a running loop already.
+            with ThreadPoolExecutor(1) as thread:
+                value = thread.submit(asyncio.run, value).result()
     except KeyboardInterrupt:
         raise  # Ctrl-C is meant for this process, and is no result of the call.
     except BaseException as error:

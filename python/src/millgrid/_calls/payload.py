@@ -104,7 +104,7 @@ def pickled(
     except Exception as error:
         culprit = _culprit(args, kwargs)
         hint = "open files, locks and connections can't be sent; make them in the function"
-        raise Unpicklable(f"{culprit} of `{name}` can't be pickled: {error}", hint=hint) from error
+        raise _unpicklable(f"{culprit} of `{name}`", error, hint) from error
     if buffers and len(data) + sum(buffer.nbytes for buffer in buffers) <= INLINE_BYTES:
         return Pickled(pickles.dumps((args, dict(kwargs)), None))
     whole = Pickled(data, tuple(buffers))
@@ -117,6 +117,12 @@ def packed(args: tuple[Any, ...], kwargs: Mapping[str, Any], packer: Packer) -> 
     """Pickles large arguments, and stores the parts that other calls may have too."""
     data, buffers = packer.pack(args, dict(kwargs))
     return Pickled(data, tuple(buffers), shared=tuple(sorted(packer.names)))
+
+
+def _unpicklable(what: str, error: Exception, hint: str) -> Unpicklable:
+    if isinstance(error, Unpicklable):
+        return Unpicklable(f"{what} can't be pickled: {error.message}", hint=error.hint)
+    return Unpicklable(f"{what} can't be pickled: {error}", hint=hint)
 
 
 def _culprit(args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
@@ -153,7 +159,7 @@ def pickled_function(function: Callable[..., Any]) -> bytes:
         return data
     except Exception as error:
         hint = "does it use an open file, a lock or a connection of this process? make them in the function"
-        raise Unpicklable(f"the function `{function_name(function)}` can't be pickled: {error}", hint=hint) from error
+        raise _unpicklable(f"the function `{function_name(function)}`", error, hint) from error
 
 
 @dataclass(frozen=True)

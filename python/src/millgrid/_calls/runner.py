@@ -25,6 +25,7 @@ import pickle
 import sys
 import time
 from binascii import a2b_base64, b2a_base64
+from types import CoroutineType
 
 # Importing `typing` takes a fifth of the time in which a small task runs.
 TYPE_CHECKING = False
@@ -236,6 +237,10 @@ class Runner:
                 continue
             try:
                 value = self.function(*args, **kwargs)
+                if type(value) is CoroutineType:
+                    import asyncio
+
+                    value = asyncio.run(value)
             except BaseException as error:
                 self.frame(number, "raised", encode(raised(error, __file__)))
                 yield False
