@@ -41,13 +41,13 @@ def test_a_future_has_the_lines_of_its_own_call(client: millgrid.Client) -> None
     with client.executor() as executor:
         assert list(executor.submit(train, 1).logs(follow=True)) == ["seed 1\n"]
         calls = [executor._call(print, args, {"end": ""}) for args in (("a\n",), (), ("b\nc",), ())]
-        executor._enqueue(print, len(calls), calls)
+        futures = executor._enqueue(executor._snapshot(print), len(calls), calls)
     assert len({call.task for call in calls}) == 1
-    assert [list(call.future.logs()) for call in calls] == [["a\n"], [], ["b\n", "c"], []]
+    assert [list(future.logs()) for future in futures] == [["a\n"], [], ["b\n", "c"], []]
     with client.executor() as executor:
         calls = [executor._call(os.system, (command,), {}) for command in ("echo a", "echo b")]
-        executor._enqueue(os.system, len(calls), calls)
-    assert list(calls[1].future.logs()) == ["a\n", "b\n"], "lines of unknown origin are not withheld"
+        futures = executor._enqueue(executor._snapshot(os.system), len(calls), calls)
+    assert list(futures[1].logs()) == ["a\n", "b\n"], "lines of unknown origin are not withheld"
 
 
 def test_output_is_streamed_while_a_call_runs_and_before_its_result(

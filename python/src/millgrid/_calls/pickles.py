@@ -43,7 +43,7 @@ def dumps(value: Any, buffers: list[memoryview] | None) -> bytes:
 def copier(value: Any) -> Callable[[], Any]:
     """Makes copies of a value as it is now. They share its functions and classes, and so their globals."""
     code_types = (type(copier), type, type(os))
-    is_builtin = type(value) is type(abs) and type(value.__self__) is type(os)
+    is_builtin = type(value) is type(abs) and type(getattr(value, "__self__")) is type(os)
     if is_builtin or issubclass(type(value), code_types):
         return lambda: value
 
