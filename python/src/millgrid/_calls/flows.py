@@ -99,6 +99,7 @@ def _pickled(
     except Exception as error:
         raise Unpicklable(f"an argument of `{name}` can't be pickled: {error}") from error
     pickled = Pickled(file.getvalue(), tuple(buffers))
+    payload.refuse_pipes(pickled.data, name)
     if pickled.size >= SHARED_BYTES:
         return payload.packed(args, kwargs, Packer(flow._client._shared, pickler.persistent_id)), pickler.used
     if buffers and pickled.size <= payload.INLINE_BYTES:

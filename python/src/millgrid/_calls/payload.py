@@ -51,6 +51,8 @@ _LAUNCH = (
     'echo "* refused mismatch none of these interpreters was found: $*"; exit 127'
 )
 _FILE = "millgrid_call.py"
+#: The class of a pipe's end in a pickle, which has only its descriptor's number: on a worker, that is another file.
+_PIPE = b"\x8c\x1amultiprocessing.connection\x94\x8c\nConnection"
 
 
 class CallOptions(Needs, ImageOptions, ProjectOptions, total=False):
@@ -105,6 +107,7 @@ def pickled(
         culprit = _culprit(args, kwargs)
         hint = "open files, locks and connections can't be sent; make them in the function"
         raise _unpicklable(f"{culprit} of `{name}`", error, hint) from error
+    refuse_pipes(data, name)
     if buffers and len(data) + sum(buffer.nbytes for buffer in buffers) <= INLINE_BYTES:
         return Pickled(pickles.dumps((args, dict(kwargs)), None))
     whole = Pickled(data, tuple(buffers))
@@ -117,6 +120,12 @@ def packed(args: tuple[Any, ...], kwargs: Mapping[str, Any], packer: Packer) -> 
     """Pickles large arguments, and stores the parts that other calls may have too."""
     data, buffers = packer.pack(args, dict(kwargs))
     return Pickled(data, tuple(buffers), shared=tuple(sorted(packer.names)))
+
+
+def refuse_pipes(data: bytes, name: str) -> None:
+    """Raises `Unpicklable` if these pickled arguments contain an end of a `multiprocessing.Pipe`."""
+    if _PIPE in data:
+        raise Unpicklable(f"an argument of `{name}` is a pipe, which can't leave this machine", hint="return the data")
 
 
 def _unpicklable(what: str, error: Exception, hint: str) -> Unpicklable:
