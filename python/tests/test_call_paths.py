@@ -1,0 +1,198 @@
+"""Executors, `remote.map` and flows lose no call, and treat arguments, crashes and limits alike."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import operator
+import os
+import signal
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import millgrid
+import numpy
+import pandas
+import pytest
+from calls import add, fail, total
+from millgrid._calls import executor
+
+PATHS = ["executor", "map", "flow"]
+
+
+def run(client: millgrid.Client, path: str, function: Callable[..., Any], rows: list[Any], **options: Any) -> list[Any]:
+    """The results of one call for each row of arguments."""
+    remote = millgrid.remote(client=client, **options)(function)
+    if path == "map":
+        return remote.starmap(rows).results(120)
+    if path == "flow":
+        with client.flow("paths") as flow:
+            steps = [flow.submit(remote, *row) for row in rows]
+        return [step.result(120) for step in steps]
+    with client.executor(**options) as ex:
+        futures = [ex.submit(function, *row) for row in rows]
+    return [future.result() for future in futures]
+
+
+def test_a_map_beyond_the_window_runs_whole_or_warns(
+    client: millgrid.Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(executor, "WINDOW", 10)
+    with client.executor() as ex:
+        sized = ex.map(add, range(25), itertools.repeat(0))
+        assert list(ex.map(add, (n for n in range(20)))) == list(range(20))
+    assert list(sized) == list(range(25))
+    assert "never run" not in caplog.text
+
+    with client.executor() as ex:
+        endless = ex.map(add, itertools.count())
+    assert "never run" in caplog.text
+    assert list(itertools.islice(endless, 10)) == list(range(10))
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        next(endless)
+
+
+def test_an_object_travels_as_it_was_at_submit(client: millgrid.Client) -> None:
+    items: list[int] = []
+    futures = []
+    # The lock holds back the thread that sends the calls.
+    with client.executor() as ex, ex._changed:
+        for number in range(4):
+            items.append(number)
+            futures.append(ex.submit(items.copy))
+    assert [len(future.result()) for future in futures] == [1, 2, 3, 4]
+
+
+def test_an_inline_call_leaves_its_class_alone() -> None:
+    class Local:
+        made: list[int] = []
+
+    made = Local.made
+    assert isinstance(millgrid.InlineExecutor().submit(Local).result(), Local)
+    assert Local.made is made
+
+
+def test_one_job_of_an_executor_is_not_taken_for_all(client: millgrid.Client, caplog: pytest.LogCaptureFixture) -> None:
+    with client.executor(name="spread") as ex:
+        list(ex.map(add, range(20)))
+
+    job = client.job("spread")
+    with pytest.raises(millgrid.InvalidArgument, match=f"(?s)only a part.*{ex.id}"):
+        job.results()
+    with pytest.raises(millgrid.InvalidArgument, match="only a part"):
+        list(job.as_completed())
+    assert client.job(job.id).results()[-1] == 19
+    assert "only a part" in caplog.text
+
+
+def test_a_constant_as_a_column_warns_and_partial_passes_it(client: millgrid.Client) -> None:
+    label = millgrid.remote(client=client)(lambda n, lang: f"{n}{lang}")
+    with pytest.warns(UserWarning, match="argument 1 has 5, `lang` has 2.*partial"):
+        assert label.map(range(5), lang="en").results(60) == ["0e", "1n"]
+    with pytest.warns(UserWarning, match="one character of `lang`"):
+        label.map(range(2), lang="en")
+    with pytest.warns(UserWarning, match="an iterator has 1"):
+        label.map(range(2), iter("a"))
+    with pytest.raises(TypeError, match="`lang`.*partial"):
+        label.map(range(2), lang=1)  # type: ignore[arg-type]
+
+    english = label.partial(lang="en")
+    assert english.map(range(3)).results(60) == ["0en", "1en", "2en"]
+    assert english.partial(1).submit().result(60) == english(1)
+    assert run(client, "executor", english, [(1,)]) == ["1en"]
+    with client.flow("partial") as flow:
+        step = flow.submit(label.partial(lang=flow.submit(english, 1)), 2)
+    assert step.result(60) == "21en"
+
+
+def test_a_crash_in_a_chunk_fails_only_its_call(client: millgrid.Client) -> None:
+    def risky(n: int) -> bytes:
+        if n in (1, 2):
+            os.kill(os.getpid(), signal.SIGSEGV)
+        if n == 7:
+            os._exit(3)
+        if n == 10:
+            raise ValueError(n)
+        return bytes(20_000 * n)
+
+    calls = millgrid.remote(client=client)(risky).map(range(12), chunksize=5)
+    outcomes = calls.outcomes(120)
+    crashed = {n: one.error.reason for n, one in enumerate(outcomes) if isinstance(one.error, millgrid.InterpreterDied)}
+    assert crashed == {1: "SIGNAL", 2: "SIGNAL", 7: "EXIT_CODE"}
+    assert [task.attempt for task in calls.tasks()] == [2, 2, 1]
+
+    calls.retry(failed=True)
+    assert [len(value) // 20_000 for value in calls.successful(120)] == [0, 3, 4, 5, 6, 8, 9, 11]
+    assert calls.state == "failed"
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_max_running_counts_all_calls(client: millgrid.Client, path: str) -> None:
+    def span(_: object) -> tuple[float, float]:
+        start = time.monotonic()
+        time.sleep(0.1)
+        return start, time.monotonic()
+
+    # A large argument starts another job of an executor.
+    rows = [(b"",), (bytes(100_000),)] * 2
+    spans = sorted(run(client, path, span, rows, max_running=1, cpus=0.1, time="5m"))
+    assert all(first[1] <= second[0] for first, second in itertools.pairwise(spans))
+
+
+def test_max_failures_counts_all_jobs_of_an_executor(client: millgrid.Client) -> None:
+    with client.executor(max_failures=2, max_running=1) as ex:
+        assert isinstance(ex.submit(fail, "first").exception(60), ValueError)
+        futures = [ex.submit(fail, str(n)) for n in range(10)]
+        futures[0].exception(60)
+        futures.append(ex.submit(fail, "late"))
+    assert [future.cancelled() for future in futures] == [False] + [True] * 10
+
+
+def stored_bytes(client: millgrid.DevClient) -> int:
+    files = Path(client.grid.state, "s3/dev/.calls/arguments").rglob("*")
+    return sum(file.stat().st_size for file in files if file.is_file())
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_an_argument_of_every_call_is_uploaded_once(client: millgrid.DevClient, path: str) -> None:
+    array = numpy.random.default_rng().random(300_000)
+    texts = [os.urandom(600).hex() for _ in range(1000)]
+    frame = pandas.DataFrame({"text": [text.upper() for text in texts]}, dtype=object)
+
+    def describe(n: int, whole: Any, nested: Any, texts: Any, first: str) -> Any:
+        return n, whole[2] == nested["slice"][1], len(nested["frame"]), texts[0] is first
+
+    before = stored_bytes(client)
+    rows = [(n, array, {"n": str(n), "slice": array[::2], "frame": frame}, texts, texts[0]) for n in range(3)]
+    assert run(client, path, describe, rows) == [(n, True, 1000, True) for n in range(3)]
+    assert 6_000_000 < stored_bytes(client) - before < 6_500_000
+
+
+def test_tasks_of_a_map_may_need_different_large_arguments(client: millgrid.DevClient) -> None:
+    ones, twos, small = numpy.ones(150_000), numpy.full(150_000, 2.0), numpy.ones(1)
+    calls = millgrid.remote(client=client)(total).map([ones, twos, small, ones, small], chunksize=2)
+    assert calls.results(120) == [150_000, 300_000, 1, 150_000, 1]
+
+    item = millgrid.remote(client=client)(operator.getitem)
+    assert item.partial(twos).map([0, 1]).results(120) == [2, 2]
+    assert [task.row for task in item.map([ones, twos], [0, 1]).wait(120).tasks()] == [{"b": 0}, {"b": 1}]
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_coroutines_run_and_a_future_is_no_argument(client: millgrid.Client, path: str) -> None:
+    assert run(client, path, asyncio.sleep, [(0, "slept")]) == ["slept"]
+    with pytest.raises(millgrid.Unpicklable, match=r"client\.flow"):
+        run(client, path, len, [([millgrid.GridFuture()],)])
+
+
+def test_a_future_can_be_awaited(client: millgrid.Client) -> None:
+    async def main() -> list[Any]:
+        with client.executor() as ex:
+            with pytest.raises(ValueError, match="bad luck"):
+                await ex.submit(fail, "luck")
+            inline = millgrid.InlineExecutor().submit(asyncio.sleep, 0, 2)
+            return list(await asyncio.gather(ex.submit(add, 1), inline))
+
+    assert asyncio.run(main()) == [1, 2]
