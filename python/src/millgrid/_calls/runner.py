@@ -294,6 +294,14 @@ class Values(pickle.Unpickler):
         pickle.Unpickler.__init__(self, io.BytesIO(data), buffers=buffers)
         self.folder = folder
 
+    def find_class(self, module: str, name: str) -> Any:
+        found = pickle.Unpickler.find_class(self, module, name)
+        if name != "_make_skeleton_class" or module != "cloudpickle.cloudpickle":
+            return found
+        # A class that is here already must not run `__init_subclass__` again: see `classes.py`.
+        known = sys.modules[module]._DYNAMIC_CLASS_TRACKER_BY_ID
+        return lambda *arguments: known.get(arguments[-2]) or found(*arguments)
+
     def persistent_load(self, name: str | tuple[str]) -> Any:
         if isinstance(name, tuple):
             return load_shared(self.folder, name[0])
