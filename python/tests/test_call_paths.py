@@ -65,6 +65,15 @@ def test_an_object_travels_as_it_was_at_submit(client: millgrid.Client) -> None:
     assert [len(future.result()) for future in futures] == [1, 2, 3, 4]
 
 
+def test_equal_closures_share_no_variables(client: millgrid.Client) -> None:
+    def popper(items: list[int]) -> Callable[[], int]:
+        return lambda: items.pop()
+
+    with client.executor() as ex:
+        futures = [ex.submit(popper([1])) for _ in range(10)]
+    assert [future.result() for future in futures] == [1] * 10
+
+
 def test_an_inline_call_leaves_its_class_alone() -> None:
     class Local:
         made: list[int] = []

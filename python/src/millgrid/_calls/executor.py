@@ -79,7 +79,7 @@ class GridExecutor(Executor):
         self._changed = threading.Condition(lock)
         #: The dispatcher waits for this alone, so that the end of a call doesn't wake it for nothing.
         self._has_work = threading.Condition(lock)
-        self._lines: dict[tuple[bytes, int, str], Line] = {}
+        self._lines: dict[tuple[bytes, object, int, str], Line] = {}
         self._snapshots = Snapshots()
         #: The duration of a call by `Line.timing_key`, so that a changed global needs no new probes.
         self._seconds: dict[tuple[str, int, str], float] = {}
@@ -343,7 +343,7 @@ class GridExecutor(Executor):
 
     def _line(self, fn: Snapshot, chunk: int, name: str) -> Line:
         chunk = 1 if self._keeps_files or (self._single and not chunk) else chunk
-        key = (fn.code, chunk, name)
+        key = (fn.code, fn.closure, chunk, name)
         line = self._lines.get(key)
         if line is None:
             if len(self._lines) > 256 or len(fn.code) > LARGE_FUNCTION_BYTES:

@@ -8,10 +8,12 @@ import os
 import pickle
 import platform
 import sys
+import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from importlib import resources
+from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 import cloudpickle
@@ -181,6 +183,8 @@ class Snapshot:
     #: The source file of a function that travels by value, and its line there.
     file: str
     line: int
+    #: Tells closures with equal pickles apart, which must not share their variables in one task.
+    closure: object = field(compare=False)
 
     @staticmethod
     def of(function: Callable[..., Any]) -> Snapshot:
@@ -188,7 +192,8 @@ class Snapshot:
         code = pickled_function(function)
         file = _file_of(function) if b"cloudpickle" in code else ""
         line = getattr(getattr(function, "__code__", None), "co_firstlineno", 0)
-        return Snapshot(code, function_name(function), called(function), file, line)
+        closure = weakref.ref(function) if isinstance(function, FunctionType) and function.__closure__ else None
+        return Snapshot(code, function_name(function), called(function), file, line, closure)
 
 
 def check(client: Client, options: CallOptions) -> jobs.JobSpec:
