@@ -324,21 +324,21 @@ class GridExecutor(Executor):
             return futures
         if self._streams is not None:
             self._streams.context = contextvars.copy_context()
-        with self._changed:
-            self._alive()
-            first = self._dispatcher is None
-        if first and EARLY_SECONDS:
+        if EARLY_SECONDS and self._dispatcher is None:
             # An error comes again when calls are sent, and is told to them then.
             with contextlib.suppress(MillgridError):
                 self._watch.begin(EARLY_SECONDS)
         with self._changed:
             self._alive()
+            line = self._line(fn, chunk, name or fn.name)
+            if not line.calls:
+                # Further calls don't make a line ready any sooner.
+                self._has_work.notify()
+            line.calls.extend(calls)
             self._open_calls.update(calls)
-            self._line(fn, chunk, name or fn.name).calls.extend(calls)
             if self._dispatcher is None:
                 self._dispatcher = threading.Thread(target=self._dispatch, name="millgrid-calls", daemon=True)
                 self._dispatcher.start()
-            self._notify()
         return futures
 
     def _line(self, fn: Snapshot, chunk: int, name: str) -> Line:
