@@ -109,12 +109,12 @@ class Runner:
 
     def load_function(self) -> Any:
         code = self.head["function"]
-        if code is not None:
-            return pickle.loads(code)
-        if self.head["shared_function"]:
-            return pickle.loads(load_shared(self.folder, self.head["shared_function"]))
-        with open(os.path.join(self.folder, "call.function"), "rb") as file:
-            return pickle.load(file)
+        if code is None and self.head["shared_function"]:
+            code = load_shared(self.folder, self.head["shared_function"])
+        if code is None:
+            with open(os.path.join(self.folder, "call.function"), "rb") as file:
+                return Classes(file).load()
+        return Classes(io.BytesIO(code)).load()
 
     def reason(self, error: BaseException) -> BaseException:
         """Why arguments can't be unpickled: because of other versions of modules, if there are any, else the error."""
@@ -287,12 +287,8 @@ class Runner:
             self.frame(number, "stored", number, size)
 
 
-class Values(pickle.Unpickler):
-    """Unpickles arguments; a reference to another job's result is read from the file staged for it."""
-
-    def __init__(self, data: bytes | bytearray, folder: str, buffers: Sequence[bytearray] = ()) -> None:
-        pickle.Unpickler.__init__(self, io.BytesIO(data), buffers=buffers)
-        self.folder = folder
+class Classes(pickle.Unpickler):
+    """Defines each class that travels by value only once."""
 
     def find_class(self, module: str, name: str) -> Any:
         found = pickle.Unpickler.find_class(self, module, name)
@@ -301,6 +297,14 @@ class Values(pickle.Unpickler):
         # A class that is here already must not run `__init_subclass__` again: see `classes.py`.
         known = sys.modules[module]._DYNAMIC_CLASS_TRACKER_BY_ID
         return lambda *arguments: known.get(arguments[-2]) or found(*arguments)
+
+
+class Values(Classes):
+    """Unpickles arguments; a reference to another job's result is read from the file staged for it."""
+
+    def __init__(self, data: bytes | bytearray, folder: str, buffers: Sequence[bytearray] = ()) -> None:
+        pickle.Unpickler.__init__(self, io.BytesIO(data), buffers=buffers)
+        self.folder = folder
 
     def persistent_load(self, name: str | tuple[str]) -> Any:
         if isinstance(name, tuple):
