@@ -207,8 +207,9 @@ def changed_globals(ex: cf.Executor) -> Any:
 
 
 def order_of_one_worker(_: cf.Executor) -> Any:
+    clocks: list[Callable[[], float]] = [time.time, functools.partial(time.time)]
     with make(max_workers=1) as ex:
-        futures = [ex.submit(clock) for clock in [time.time, functools.partial(time.time)] * 3]
+        futures = [ex.submit(clock) for clock in clocks * 3]
     times = [future.result() for future in futures]
     return times == sorted(times)
 

@@ -184,7 +184,7 @@ def test_tasks_of_a_map_may_need_different_large_arguments(client: millgrid.DevC
     calls = millgrid.remote(client=client)(total).map([ones, twos, small, ones, small], chunksize=2)
     assert calls.results(120) == [150_000, 300_000, 1, 150_000, 1]
 
-    item = millgrid.remote(client=client)(operator.getitem)
+    item: Any = millgrid.remote(client=client)(operator.getitem)
     assert item.partial(twos).map([0, 1]).results(120) == [2, 2]
     assert [task.row for task in item.map([ones, twos], [0, 1]).wait(120).tasks()] == [{"b": 0}, {"b": 1}]
 

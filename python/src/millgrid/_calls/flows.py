@@ -48,7 +48,7 @@ def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs
     function, options = what, CallOptions()
     if isinstance(what, RemoteFunction):
         function, options = what.function, what.options
-    if type(function) is partial:
+    if isinstance(function, partial) and type(function).__call__ is partial.__call__:
         # Its constants may be results of the flow.
         args, kwargs = (*function.args, *args), {**function.keywords, **kwargs}
         function = function.func
