@@ -87,13 +87,8 @@ def test_one_job_of_an_executor_is_not_taken_for_all(client: millgrid.Client, ca
     with client.executor(name="spread") as ex:
         list(ex.map(add, range(20)))
 
-    job = client.job("spread")
-    with pytest.raises(millgrid.InvalidArgument, match=f"(?s)only a part.*{ex.id}"):
-        job.results()
-    with pytest.raises(millgrid.InvalidArgument, match="only a part"):
-        list(job.as_completed())
-    assert client.job(job.id).results()[-1] == 19
-    assert "only a part" in caplog.text
+    assert client.job("spread").results()[-1] == 19
+    assert "only a part" in caplog.text and ex.id in caplog.text
 
 
 def test_a_constant_as_a_column_warns_and_partial_passes_it(client: millgrid.Client) -> None:

@@ -201,9 +201,7 @@ class Client:
 
         from ._calls.remote import Calls
 
-        calls: Job = Calls(self, known.id, known)
-        calls._found_by_name = str(job_id).strip() != str(known.id)
-        return calls
+        return Calls(self, known.id, known)
 
     def jobs(
         self,

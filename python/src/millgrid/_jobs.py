@@ -69,7 +69,6 @@ class Job:
     #: Prints the output of a job of calls that was submitted with `stream_output`.
     _stream: Stream | None = None
     _warned_of_overwriting = False
-    _found_by_name = False
 
     def __init__(self, client: Client, job_id: int, known: jobs.Job | None = None) -> None:
         self.id = job_id

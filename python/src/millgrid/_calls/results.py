@@ -330,7 +330,7 @@ def died(task: jobs.Task, name: str, number: int) -> CallFailed:
 def outcomes(client: Client, job: Job, timeout: float | None = None) -> list[Outcome]:
     """The outcomes of all calls of a job of functions, in their order; waits for them."""
     known = _job_of_calls(job)
-    parts.check_whole(job, known)
+    parts.warn_if_partial(known)
     return _outcomes(client, job, known, timeout)
 
 
@@ -381,7 +381,7 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
     """
     deadline = None if timeout is None else time.monotonic() + timeout
     known = _job_of_calls(job)
-    parts.check_whole(job, known)
+    parts.warn_if_partial(known)
     sizes = TaskSizes(known.spec.env[CALLS_VARIABLE], known.task_count)
     _out_of_date.warn(client._grid, known)
     read: queue.SimpleQueue[tuple[int, list[Outcome] | BaseException]] = queue.SimpleQueue()
