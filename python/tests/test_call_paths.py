@@ -17,7 +17,7 @@ import numpy
 import pandas
 import pytest
 from calls import add, fail, total
-from millgrid._calls import executor
+from millgrid._calls import executor, snapshots
 
 PATHS = ["executor", "map", "flow"]
 
@@ -200,3 +200,19 @@ def test_a_future_can_be_awaited(client: millgrid.Client) -> None:
             return list(await asyncio.gather(ex.submit(add, 1), inline))
 
     assert asyncio.run(main()) == [1, 2]
+
+
+def test_waiting_calls_keep_no_large_function_in_memory(
+    client: millgrid.Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(snapshots, "SLOW_SECONDS", 0)
+    monkeypatch.setattr(snapshots, "SLOW_COUNT", 2)
+    weights = numpy.zeros(300_000)
+    futures = []
+    with client.executor() as ex, ex._changed:
+        for value in (1, 2, 2):
+            weights[0] = value
+            futures.append(ex.submit(weights.item, 0))
+        assert [line.function.code for line in ex._lines.values()] == [b"", b""]
+    assert [future.result() for future in futures] == [1, 2, 2]
+    assert caplog.text.count("`map` pickles them once") == 1

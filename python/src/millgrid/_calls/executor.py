@@ -28,7 +28,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from .. import _watch
-from .._errors import MillgridError, ResultLost, Unpicklable
+from .._errors import MillgridError, ResultLost
 from .._group import Group
 from .._notice import logger
 from .._spec import add_rows
@@ -41,7 +41,7 @@ from .parameters import CALL, Parameters
 from .parts import LABEL
 from .payload import CallOptions, Pickled, Snapshot, function_name
 from .recall import recall
-from .snapshots import Snapshots
+from .snapshots import LARGE_FUNCTION_BYTES, Snapshots
 from .specs import Specs
 
 if TYPE_CHECKING:
@@ -54,8 +54,6 @@ T = TypeVar("T")
 WINDOW = 20_000
 #: An input of known length is submitted whole, up to this length. A future takes about 2 KB.
 MAX_WHOLE = 1_000_000
-#: Snapshots above this size are not kept for later calls.
-LARGE_FUNCTION_BYTES = 256 << 10
 #: The time for which facts about workers are cached.
 WORKERS_SECONDS = 10.0
 
@@ -79,8 +77,8 @@ class GridExecutor(Executor):
         self._changed = threading.Condition(lock)
         #: The dispatcher waits for this alone, so that the end of a call doesn't wake it for nothing.
         self._has_work = threading.Condition(lock)
-        self._lines: dict[tuple[bytes, object, int, str], Line] = {}
-        self._snapshots = Snapshots()
+        self._lines: dict[tuple[Snapshot, object, int, str], Line] = {}
+        self._snapshots = Snapshots(client)
         #: The duration of a call by `Line.timing_key`, so that a changed global needs no new probes.
         self._seconds: dict[tuple[str, int, str], float] = {}
         self._open_calls: set[Call] = set()
@@ -305,18 +303,18 @@ class GridExecutor(Executor):
         future._call = call
         return call
 
-    def _snapshot(self, fn: Callable[..., Any]) -> Snapshot | Unpicklable:
+    def _snapshot(self, fn: Callable[..., Any]) -> Snapshot | MillgridError:
         """The function as it is now, or the error for the futures of its calls."""
         try:
-            return self._snapshots.take(fn)
-        except Unpicklable as error:
+            return self._snapshots.offload(self._snapshots.take(fn))
+        except MillgridError as error:
             return error
 
     def _enqueue(
-        self, fn: Snapshot | Unpicklable, chunk: int, calls: list[Call], name: str = ""
+        self, fn: Snapshot | MillgridError, chunk: int, calls: list[Call], name: str = ""
     ) -> list[GridFuture[Any]]:
         futures = [call.future for call in calls]
-        if isinstance(fn, Unpicklable):
+        if isinstance(fn, MillgridError):
             for future in futures:
                 settle(future, results.Outcome(error=fn))
             return futures
@@ -343,7 +341,7 @@ class GridExecutor(Executor):
 
     def _line(self, fn: Snapshot, chunk: int, name: str) -> Line:
         chunk = 1 if self._keeps_files or (self._single and not chunk) else chunk
-        key = (fn.code, fn.closure, chunk, name)
+        key = (fn, fn.closure, chunk, name)
         line = self._lines.get(key)
         if line is None:
             if len(self._lines) > 256 or len(fn.code) > LARGE_FUNCTION_BYTES:

@@ -185,6 +185,8 @@ class Snapshot:
     line: int
     #: Tells closures with equal pickles apart, which must not share their variables in one task.
     closure: object = field(compare=False)
+    #: The name of the pickle in `Shared`, which then replaces `code`.
+    stored: str = ""
 
     @staticmethod
     def of(function: Callable[..., Any]) -> Snapshot:
@@ -194,6 +196,13 @@ class Snapshot:
         line = getattr(getattr(function, "__code__", None), "co_firstlineno", 0)
         closure = weakref.ref(function) if isinstance(function, FunctionType) and function.__closure__ else None
         return Snapshot(code, function_name(function), called(function), file, line, closure)
+
+
+def offloaded(client: Client, snapshot: Snapshot) -> Snapshot:
+    """Moves a large pickle to S3, if the client has a store."""
+    if len(snapshot.code) <= MAX_LOCAL_FILE_BYTES or not client._storage.configured:
+        return snapshot
+    return replace(snapshot, code=b"", stored=client._shared.put(memoryview(snapshot.code)))
 
 
 def check(client: Client, options: CallOptions) -> jobs.JobSpec:
@@ -246,6 +255,7 @@ def make_spec(client: Client, function: Callable[..., Any] | Snapshot, options: 
         refuse_if_nowhere(client, environment)
     snapshot = function if isinstance(function, Snapshot) else Snapshot.of(function)
     spec.name = spec.name or (name or snapshot.name).replace("{", "").replace("}", "")
+    snapshot = offloaded(client, snapshot)
     code = snapshot.code
     # The runner lies in the attempt's directory, so that tasks start there and go elsewhere themselves.
     chdir, spec.chdir = spec.chdir, ""
@@ -281,8 +291,8 @@ def make_spec(client: Client, function: Callable[..., Any] | Snapshot, options: 
         "called": f"{snapshot.called} {name}",
         "file": snapshot.file,
         # A small function needs no file of its own, which would have to be made for every task.
-        "function": code if len(code) <= SMALL_FUNCTION_BYTES else None,
-        "shared_function": client._shared.put(memoryview(code)) if where and len(code) > MAX_LOCAL_FILE_BYTES else "",
+        "function": code if 0 < len(code) <= SMALL_FUNCTION_BYTES else None,
+        "shared_function": snapshot.stored,
     }
     spec.env[CALLS_VARIABLE] = "1"
     spec.env["MILLGRID_CALL_FILE"] = _FILE

@@ -3,14 +3,29 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import lru_cache
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import cloudpickle
 
-from .payload import Snapshot
+from .._notice import logger
+from .payload import Snapshot, offloaded
+
+if TYPE_CHECKING:
+    from .._client import Client
+
+#: A snapshot that takes longer than this is slow.
+SLOW_SECONDS = 0.005
+#: The user is told once this many snapshots of large functions were slow.
+SLOW_COUNT = 50
+#: A larger function is neither kept for later calls, nor copied for each call of a `map`.
+LARGE_FUNCTION_BYTES = 64 << 10
+#: The time for which an unchanged pickle is not hashed again.
+STORED_SECONDS = 60.0
 
 #: An object of these types has the same pickle for as long as it lives.
 _CONSTANT = {type(None), bool, int, float, complex, str, bytes, ModuleType, object}
@@ -20,13 +35,17 @@ _ABSENT = object()
 class Snapshots:
     """Remembers the latest snapshot of a function that uses only constants. Safe to use from any thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._slow_count = 0
+        #: The latest snapshot that went to S3: until when it counts, its pickle and its name.
+        self._stored: tuple[float, bytes, str] = (0.0, b"", "")
         self._latest: tuple[Callable[[Any], bool], Snapshot] | None = None
 
     def take(self, function: Callable[..., Any]) -> Snapshot:
         """The function as it is now. Raises `Unpicklable` if it can't be pickled."""
         if cloudpickle.list_registry_pickle_by_value():
-            return Snapshot.of(function)
+            return self._pickle(function)
 
         if latest := self._latest:
             matches, snapshot = latest
@@ -34,8 +53,32 @@ class Snapshots:
                 return snapshot
 
         matcher = _matcher(function)
-        snapshot = Snapshot.of(function)
+        snapshot = self._pickle(function)
         self._latest = (matcher, snapshot) if matcher else None
+        return snapshot
+
+    def offload(self, snapshot: Snapshot) -> Snapshot:
+        """Moves a large pickle to S3 at once, so that waiting calls don't each keep a version in memory."""
+        until, code, name = self._stored
+        if snapshot.code == code and time.monotonic() < until:
+            return replace(snapshot, code=b"", stored=name)
+
+        moved = offloaded(self._client, snapshot)
+        if moved.stored:
+            self._stored = (time.monotonic() + STORED_SECONDS, snapshot.code, moved.stored)
+        return moved
+
+    def _pickle(self, function: Callable[..., Any]) -> Snapshot:
+        begun = time.monotonic()
+        snapshot = Snapshot.of(function)
+        if len(snapshot.code) > LARGE_FUNCTION_BYTES and time.monotonic() - begun > SLOW_SECONDS:
+            self._slow_count += 1
+            if self._slow_count == SLOW_COUNT:
+                logger.warning(
+                    "millgrid: each `submit` of `%s` pickles %.1f MB of globals and objects; `map` pickles them once",
+                    snapshot.name,
+                    len(snapshot.code) / 1e6,
+                )
         return snapshot
 
 
