@@ -216,3 +216,10 @@ def test_waiting_calls_keep_no_large_function_in_memory(
         assert [line.function.code for line in ex._lines.values()] == [b"", b""]
     assert [future.result() for future in futures] == [1, 2, 2]
     assert caplog.text.count("`map` pickles them once") == 1
+
+
+def test_a_map_copies_only_a_small_object_for_each_call(client: millgrid.Client) -> None:
+    for length, is_copied in ((100, True), (50_000, False)):
+        with client.executor() as ex:
+            popped = set(ex.map(list(range(length)).pop, [0] * 100))
+        assert (popped == {0}) == is_copied

@@ -160,6 +160,8 @@ class GridExecutor(Executor):
         arguments = zip(*iterables)
         window = buffersize or _default_window(iterables)
         snapshot = self._snapshot(fn)
+        if isinstance(snapshot, Snapshot) and (snapshot.stored or len(snapshot.code) > LARGE_FUNCTION_BYTES):
+            snapshot = replace(snapshot, copies=False)
         key = object()
 
         def submit_next(count: int) -> list[GridFuture[T]]:
@@ -434,7 +436,7 @@ class GridExecutor(Executor):
     def _send(self, line: Line, chunks: list[list[Call]]) -> None:
         client = self._client
         alone = all(len(chunk) == 1 for chunk in chunks) or bool(self._options.get("retries"))
-        spec = self._specs.make(line.function, alone=alone, copies=not line.chunk, name=line.name)
+        spec = self._specs.make(line.function, alone=alone, copies=line.function.copies and not line.chunk, name=line.name)
         client._shared.add_inputs(spec, chunks[0][0].shared)
         self._add_calls(spec, chunks)
         spec.labels[LABEL] = self.id

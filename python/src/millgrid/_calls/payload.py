@@ -187,6 +187,8 @@ class Snapshot:
     closure: object = field(compare=False)
     #: The name of the pickle in `Shared`, which then replaces `code`.
     stored: str = ""
+    #: Calls that the executor batches each get a copy of the function's object.
+    copies: bool = True
 
     @staticmethod
     def of(function: Callable[..., Any]) -> Snapshot:
