@@ -223,3 +223,10 @@ def test_a_map_copies_only_a_small_object_for_each_call(client: millgrid.Client)
         with client.executor() as ex:
             popped = set(ex.map(list(range(length)).pop, [0] * 100))
         assert (popped == {0}) == is_copied
+
+
+def test_a_limited_executor_batches_alternating_functions(client: millgrid.Client) -> None:
+    with client.executor(max_running=2) as ex, ex._changed:
+        pairs = [(ex.submit(abs, n), ex.submit(hex, n)) for n in range(100)]
+    assert [(one.result(), other.result()) for one, other in pairs] == [(n, hex(n)) for n in range(100)]
+    assert len({future.job_id for pair in pairs for future in pair}) < 100

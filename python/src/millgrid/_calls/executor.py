@@ -54,6 +54,8 @@ T = TypeVar("T")
 WINDOW = 20_000
 #: An input of known length is submitted whole, up to this length. A future takes about 2 KB.
 MAX_WHOLE = 1_000_000
+#: A shorter call takes less time than its own job would.
+QUICK_SECONDS = 0.02
 #: The time for which facts about workers are cached.
 WORKERS_SECONDS = 10.0
 
@@ -408,9 +410,11 @@ class GridExecutor(Executor):
         if self._has_given_up():
             return []
         if limit := self._specs.max_running:
-            # Calls start in the order of their submits, whatever their functions.
+            # Calls start in the order of their submits. Quick ones may overtake, or each would need its own job.
+            may_overtake = limit > 1 and line.seconds is not None and line.seconds < QUICK_SECONDS
             others = (other.calls[0].number for other in self._ready_lines() if other is not line)
-            tasks = next_tasks(line, min(slots, limit), limit - len(self._open_tasks), min(others, default=math.inf))
+            before = math.inf if may_overtake else min(others, default=math.inf)
+            tasks = next_tasks(line, min(slots, limit), limit - len(self._open_tasks), before)
         else:
             tasks = next_tasks(line, slots)
         for task in tasks:
