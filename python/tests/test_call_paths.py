@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import operator
 import os
+import queue
 import signal
 import time
 from collections.abc import Callable
@@ -230,3 +231,10 @@ def test_a_limited_executor_batches_alternating_functions(client: millgrid.Clien
         pairs = [(ex.submit(abs, n), ex.submit(hex, n)) for n in range(100)]
     assert [(one.result(), other.result()) for one, other in pairs] == [(n, hex(n)) for n in range(100)]
     assert len({future.job_id for pair in pairs for future in pair}) < 100
+
+
+def test_a_submit_right_after_the_last_failure_runs(client: millgrid.Client) -> None:
+    invert = millgrid.remote(client=client, max_failures=1)(lambda n: 1 / n)
+    later: queue.SimpleQueue[Any] = queue.SimpleQueue()
+    invert.submit(0).add_done_callback(lambda _: later.put(invert.submit(1)))
+    assert later.get(timeout=60).result(60) == 1

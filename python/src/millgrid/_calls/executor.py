@@ -283,7 +283,7 @@ class GridExecutor(Executor):
 
     def usable(self) -> bool:
         """Whether the executor takes calls in this process."""
-        is_spent = self._has_given_up() and not self._open_calls
+        is_spent = self._has_given_up() and all(call.future.done() for call in self._open_calls.copy())
         return not self._shutdown and not is_spent and self._pid == os.getpid()
 
     # Calls on their way to the grid
