@@ -238,3 +238,10 @@ def test_a_submit_right_after_the_last_failure_runs(client: millgrid.Client) -> 
     later: queue.SimpleQueue[Any] = queue.SimpleQueue()
     invert.submit(0).add_done_callback(lambda _: later.put(invert.submit(1)))
     assert later.get(timeout=60).result(60) == 1
+
+
+def test_a_long_list_without_buffers_is_uploaded_once(client: millgrid.DevClient) -> None:
+    numbers = numpy.random.default_rng().random(150_000).tolist()
+    before = stored_bytes(client)
+    assert run(client, "executor", operator.getitem, [(numbers, n) for n in range(3)]) == numbers[:3]
+    assert stored_bytes(client) - before < 1_500_000

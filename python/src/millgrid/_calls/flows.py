@@ -101,7 +101,7 @@ def _pickled(
     pickled = Pickled(file.getvalue(), tuple(buffers))
     payload.refuse_pipes(pickled.data, name)
     if pickled.size >= SHARED_BYTES:
-        return payload.packed(args, kwargs, Packer(flow._client._shared, pickler.persistent_id)), pickler.used
+        return payload.packed(args, kwargs, Packer(flow._client._shared, pickler.persistent_id), buffers), pickler.used
     if buffers and pickled.size <= payload.INLINE_BYTES:
         # Small buffers are copied, so that the arguments make one row.
         whole = io.BytesIO()

@@ -28,14 +28,16 @@ Reference = Callable[[object], Any]
 class Packer:
     """Packs the calls of one task."""
 
-    def __init__(self, shared: Shared, reference: Reference = lambda _: None) -> None:
+    def __init__(self, shared: Shared, reference: Reference | None = None) -> None:
         self._shared = shared
         self._reference = reference
+        self._has_buffers = True
         #: The parts that the task needs.
         self.names: set[str] = set()
 
-    def pack(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, list[memoryview]]:
+    def pack(self, args: tuple[Any, ...], kwargs: dict[str, Any], has_buffers: bool) -> tuple[bytes, list[memoryview]]:
         """The pickle of one call and the buffers beside it, which `runner.Values` reads."""
+        self._has_buffers = has_buffers
         data, buffers = self._dumps((args, kwargs))
         if _size(data, buffers) < SHARED_BYTES:
             return data, buffers
@@ -45,7 +47,7 @@ class Packer:
             return data, buffers
 
         file = io.BytesIO()
-        pickler = _Pickler(file, self._persistent_id)
+        pickler = self._pickler(file)
         pieces: list[str | bytes] = []
         for value in (*large, (args, kwargs)):
             pickler.dump(value)
@@ -79,12 +81,18 @@ class Packer:
             return raw.nbytes <= pickles.INLINE_BYTES
 
         file = io.BytesIO()
-        _Pickler(file, self._persistent_id, is_copied).dump(value)
+        self._pickler(file, is_copied).dump(value)
         return file.getvalue(), buffers
+
+    def _pickler(self, file: io.BytesIO, is_copied: Callable[[Any], bool] | None = None) -> Any:
+        if self._has_buffers or self._reference:
+            return _Pickler(file, self._persistent_id, is_copied)
+        # Asking for each object's persistent ID makes a long list many times slower.
+        return cloudpickle.Pickler(file, protocol=5, buffer_callback=is_copied)
 
     def _persistent_id(self, one: object) -> Any:
         if type(one) is not pickle.PickleBuffer:
-            return self._reference(one)
+            return self._reference(one) if self._reference else None
         name = self._store(one.raw(), MAX_BUFFERS)
         return (name,) if name else None
 

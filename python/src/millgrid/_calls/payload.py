@@ -115,12 +115,12 @@ def pickled(
     whole = Pickled(data, tuple(buffers))
     if shared is None or whole.size < SHARED_BYTES:
         return whole
-    return packed(args, kwargs, Packer(shared) if isinstance(shared, Shared) else shared)
+    return packed(args, kwargs, Packer(shared) if isinstance(shared, Shared) else shared, buffers)
 
 
-def packed(args: tuple[Any, ...], kwargs: Mapping[str, Any], packer: Packer) -> Pickled:
-    """Pickles large arguments, and stores the parts that other calls may have too."""
-    data, buffers = packer.pack(args, dict(kwargs))
+def packed(args: tuple[Any, ...], kwargs: Mapping[str, Any], packer: Packer, found: Iterable[memoryview]) -> Pickled:
+    """Pickles large arguments, and stores the parts that other calls may have too. `found` has their buffers."""
+    data, buffers = packer.pack(args, dict(kwargs), any(one.nbytes >= SHARED_BYTES for one in found))
     return Pickled(data, tuple(buffers), shared=tuple(sorted(packer.names)))
 
 
