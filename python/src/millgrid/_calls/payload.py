@@ -183,6 +183,7 @@ class Snapshot:
     #: The source file of a function that travels by value, and its line there.
     file: str
     line: int
+    needs_cloudpickle: bool
     #: Tells closures with equal pickles apart, which must not share their variables in one task.
     closure: object = field(compare=False)
     #: The name of the pickle in `Shared`, which then replaces `code`.
@@ -194,10 +195,11 @@ class Snapshot:
     def of(function: Callable[..., Any]) -> Snapshot:
         """Raises `Unpicklable` if the function can't be pickled."""
         code = pickled_function(function)
-        file = _file_of(function) if b"cloudpickle" in code else ""
+        needs_cloudpickle = b"cloudpickle" in code
+        file = _file_of(function) if needs_cloudpickle else ""
         line = getattr(getattr(function, "__code__", None), "co_firstlineno", 0)
         closure = weakref.ref(function) if isinstance(function, FunctionType) and function.__closure__ else None
-        return Snapshot(code, function_name(function), called(function), file, line, closure)
+        return Snapshot(code, function_name(function), called(function), file, line, needs_cloudpickle, closure)
 
 
 def offloaded(client: Client, snapshot: Snapshot) -> Snapshot:
@@ -275,7 +277,7 @@ def make_spec(client: Client, function: Callable[..., Any] | Snapshot, options: 
     shipped = {path: inside for path in paths if making.is_own_code(path) and (inside := project.inside(path))}
     head: dict[str, Any] = {
         "python": f"{sys.implementation.name} {sys.version_info[0]}.{sys.version_info[1]}",
-        "cloudpickle": cloudpickle.__version__ if b"cloudpickle" in code else "",
+        "cloudpickle": cloudpickle.__version__ if snapshot.needs_cloudpickle else "",
         "platform": f"{platform.system()} {platform.machine()}",
         "modules": _versions(),
         "path": [path for path in paths if path not in shipped],
