@@ -245,3 +245,13 @@ def test_a_long_list_without_buffers_is_uploaded_once(client: millgrid.DevClient
     before = stored_bytes(client)
     assert run(client, "executor", operator.getitem, [(numbers, n) for n in range(3)]) == numbers[:3]
     assert stored_bytes(client) - before < 1_500_000
+
+
+def test_a_map_reads_no_more_than_fits_into_memory(client: millgrid.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(executor, "WINDOW", 10)
+    monkeypatch.setattr(executor, "MAX_WHOLE_BYTES", 15_000)
+    items = iter([bytes(1000)] * 50)
+    with client.executor() as ex:
+        lengths = ex.map(len, items)
+        assert operator.length_hint(items) == 30
+        assert list(lengths) == [1000] * 50

@@ -52,8 +52,8 @@ T = TypeVar("T")
 
 #: Calls of one `map` that are on their way at once, unless its caller says otherwise.
 WINDOW = 20_000
-#: An input of known length is submitted whole, up to this length. A future takes about 2 KB.
-MAX_WHOLE = 1_000_000
+#: An input of known length is submitted whole, up to this length and size. A future takes about 2 KB more.
+MAX_WHOLE, MAX_WHOLE_BYTES = 1_000_000, 1 << 30
 #: A shorter call takes less time than its own job would.
 QUICK_SECONDS = 0.02
 #: The time for which facts about workers are cached.
@@ -160,21 +160,27 @@ class GridExecutor(Executor):
         self._alive()
         deadline = None if timeout is None else time.monotonic() + timeout
         arguments = zip(*iterables)
-        window = buffersize or _default_window(iterables)
+        window = buffersize or WINDOW
+        length, size = 0 if buffersize else _whole_length(iterables), 0
         snapshot = self._snapshot(fn)
         if isinstance(snapshot, Snapshot) and (snapshot.stored or len(snapshot.code) > LARGE_FUNCTION_BYTES):
             snapshot = replace(snapshot, copies=False)
         key = object()
 
         def submit_next(count: int) -> list[GridFuture[T]]:
+            nonlocal size
             calls = [self._call(fn, args, {}) for args in itertools.islice(arguments, count)]
+            size += sum(len(call.arguments) for call in calls)
             if len(calls) == count and not buffersize:
                 self._unread[key] = function_name(fn)
             else:
                 self._unread.pop(key, None)
             return self._enqueue(snapshot, chunksize or 0, calls)
 
-        return self._results(key, submit_next, deque(submit_next(window)), window, deadline)
+        waiting = deque(submit_next(window))
+        while key in self._unread and len(waiting) <= length and size < MAX_WHOLE_BYTES:
+            waiting.extend(submit_next(window))
+        return self._results(key, submit_next, waiting, window, deadline)
 
     def _results(
         self,
@@ -744,13 +750,13 @@ class GridExecutor(Executor):
         self._forget([call for call in calls if call.future._cancel_here()])
 
 
-def _default_window(iterables: Iterable[Iterable[Any]]) -> int:
-    """A window that is larger than the input, if that is known to fit into memory."""
+def _whole_length(iterables: Iterable[Iterable[Any]]) -> int:
+    """The length of an input that may be submitted whole, or else 0."""
     for iterable in iterables:
         with contextlib.suppress(OverflowError, NotImplementedError):
             if 0 < (length := operator.length_hint(iterable)) <= MAX_WHOLE:
-                return max(WINDOW, length + 1)
-    return WINDOW
+                return length
+    return 0
 
 
 def _aside(work: Callable[..., None], *arguments: object) -> None:
