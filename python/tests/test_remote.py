@@ -50,7 +50,8 @@ def test_map_is_one_array_job(client: millgrid.Client) -> None:
     assert calls.results(60) == [3, 5, 6, 10]
     assert calls.task_count == 4 and [task.state for task in calls.tasks()] == ["succeeded"] * 4
     assert list(calls.tasks().to_pandas()["exit_code"]) == [0] * 4
-    assert train.map([1, 2], depth=[3, 5, 7]).results(60) == [3, 10]
+    with pytest.warns(UserWarning, match="unequal length"):
+        assert train.map([1, 2], depth=[3, 5, 7]).results(60) == [3, 10]
     assert train.map(lr=range(5), chunksize=2).results(60) == [0, 3, 6, 9, 12]
     assert train.starmap([(1,), (2,)]).progress(leave=False).results(60) == [3, 6]
 
@@ -201,8 +202,7 @@ def test_large_arguments_of_a_map_go_through_s3(client: millgrid.Client) -> None
     calls = millgrid.remote(total).map(arrays)
     assert list(calls) == [20, 100_000, 6]
     assert calls.task_count == 3 and millgrid.remote(len).map([b"x" * 200_000]).results(60) == [200_000]
-    with pytest.raises(millgrid.Unpicklable, match="in one task\nhint: use a smaller `chunksize`"):
-        millgrid.remote(total).map(arrays, chunksize=2)
+    assert millgrid.remote(total).map(arrays, chunksize=2).results(60) == [20, 100_000, 6]
 
 
 def test_inline_calls_come_alike(inline: None) -> None:

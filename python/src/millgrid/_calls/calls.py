@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Generator, Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
-from .._errors import MillgridError
+from .._errors import MillgridError, Unpicklable
 from .._fetch.fetch import fetch
 from .._fetch.listing import JobFiles, Selection, one_task
 from .._logs import LogLine
 from .._watch import Subscription
 from .._wire import GET_JOB, jobs
 from . import output, results
+from .payload import Snapshot
 
 if TYPE_CHECKING:
     from .executor import GridExecutor
@@ -43,7 +44,16 @@ class GridFuture(Future[T]):
         call = self._call
         if call is None or call.executor is None:
             return super().cancel()
-        return call.executor._cancel(call)
+        return call.executor._cancel(call, self)
+
+    def __await__(self) -> Generator[Any, None, T]:
+        import asyncio
+
+        return asyncio.wrap_future(self).__await__()
+
+    def __reduce__(self) -> NoReturn:
+        hint = "pass `future.result()`, or use `client.flow(...)`: in flows, a call can be an argument of another"
+        raise Unpicklable("a future can't leave its process", hint=hint)
 
     def _cancel_here(self) -> bool:
         done = super().cancel()
@@ -117,6 +127,11 @@ class GridFuture(Future[T]):
         return output.of_task(grid, task.job.job_id, task.index, follow=follow)
 
 
+#: Stands for the future of a call that has ended.
+_RELEASED: GridFuture[None] = GridFuture()
+_RELEASED.set_result(None)
+
+
 @dataclass(eq=False)
 class Call:
     """A call and where it is: in its function's line while `task` is none."""
@@ -131,12 +146,20 @@ class Call:
     parameters: dict[str, object] | None = None
     task: Task | None = None
     executor: GridExecutor | None = None
+    #: The call's position among all of its executor's calls.
+    number: int = 0
     #: The number of times that the result was lost with a worker.
     lost: int = 0
     #: The call is being submitted just now, and will have a task in a moment.
     sending: bool = False
     #: The call is being cancelled: it isn't sent any more, nor sent again when its task is cancelled.
     dropped: bool = False
+
+    def release(self) -> None:
+        """Lets go of an ended call's arguments and result, which any other future of its job would keep alive."""
+        if self.future._state == "FINISHED":
+            self.future = _RELEASED
+            self.arguments = b""
 
 
 @dataclass(eq=False)
@@ -172,7 +195,7 @@ class Job:
 class Line:
     """Calls of one function that were not sent yet."""
 
-    function: Callable[..., Any]
+    function: Snapshot
     #: Calls in a task; 0: as many as take `TASK_SECONDS`.
     chunk: int
     #: The function's name as people know it.
@@ -185,6 +208,11 @@ class Line:
     probed_at: float = 0.0
     #: The number of probes that fill the grid.
     min_probes: int = 0
+
+    @property
+    def timing_key(self) -> tuple[str, int, str]:
+        """Equal for all snapshots of one function, whose calls are taken to last equally long."""
+        return self.function.called, self.function.line, self.name
 
     def ready_at(self) -> float | None:
         """The time from which the waiting calls may be sent; none: no call waits, or only news can end their wait."""

@@ -11,6 +11,8 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import itertools
+import math
+import operator
 import os
 import sys
 import threading
@@ -19,6 +21,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import CancelledError, Executor, ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from html import escape
 from types import TracebackType
@@ -35,8 +38,10 @@ from .calls import Call, GridFuture, Job, Line, Task, set_running, settle, settl
 from .chunks import next_tasks
 from .output import TaskStreams
 from .parameters import CALL, Parameters
-from .payload import CallOptions, Pickled, function_name
+from .parts import LABEL
+from .payload import CallOptions, Pickled, Snapshot, function_name
 from .recall import recall
+from .snapshots import LARGE_FUNCTION_BYTES, Snapshots
 from .specs import Specs
 
 if TYPE_CHECKING:
@@ -47,10 +52,12 @@ T = TypeVar("T")
 
 #: Calls of one `map` that are on their way at once, unless its caller says otherwise.
 WINDOW = 20_000
+#: An input of known length is submitted whole, up to this length and size. A future takes about 2 KB more.
+MAX_WHOLE, MAX_WHOLE_BYTES = 1_000_000, 1 << 30
+#: A shorter call takes less time than its own job would.
+QUICK_SECONDS = 0.02
 #: The time for which facts about workers are cached.
 WORKERS_SECONDS = 10.0
-#: A label of all jobs of an executor.
-LABEL = "millgrid.executor"
 
 #: Python 3.12 starts no thread any more once a program has reached its end. There, the watch of an executor's jobs
 #: begins before its first call is sent, which waits for it so long.
@@ -72,8 +79,17 @@ class GridExecutor(Executor):
         self._changed = threading.Condition(lock)
         #: The dispatcher waits for this alone, so that the end of a call doesn't wake it for nothing.
         self._has_work = threading.Condition(lock)
-        self._lines: dict[tuple[int, int, str], Line] = {}
+        self._lines: dict[tuple[Snapshot, object, int, str], Line] = {}
+        self._snapshots = Snapshots(client)
+        #: The duration of a call by `Line.timing_key`, so that a changed global needs no new probes.
+        self._seconds: dict[tuple[str, int, str], float] = {}
         self._open_calls: set[Call] = set()
+        self._numbers = itertools.count()
+        #: `max_running` and `max_failures` count the tasks of all jobs.
+        self._open_tasks: set[Task] = set()
+        self._failures = 0
+        #: The function of each `map` whose default window has held back a part of its input.
+        self._unread: dict[object, str] = {}
         self._shutdown = False
         self._pid = os.getpid()
         self._dispatcher: threading.Thread | None = None
@@ -117,8 +133,7 @@ class GridExecutor(Executor):
     ) -> GridFuture[T]:
         """As `submit`, under another name: the function may only stand for the one that people know."""
         call = self._call(fn, args, kwargs)
-        self._enqueue(fn, 0, [call], name)
-        return call.future
+        return self._enqueue(self._snapshot(fn), 0, [call], name)[0]
 
     def map(
         self,
@@ -134,7 +149,7 @@ class GridExecutor(Executor):
             timeout: Seconds from now on, after which `next` raises `TimeoutError`.
             chunksize: Calls in a task; by default as many as take about a second, and always one with `outputs`.
             buffersize: Calls on their way at once. The iterables are read no further ahead, so that they may be
-                longer than memory, or endless; by default 20,000, where Python's own executors read all at once.
+                longer than memory, or endless; by default all of an input with a length of up to a million, else 20,000.
         """
         if chunksize is not None and chunksize < 1:
             raise ValueError("chunksize must be >= 1")
@@ -146,30 +161,48 @@ class GridExecutor(Executor):
         deadline = None if timeout is None else time.monotonic() + timeout
         arguments = zip(*iterables)
         window = buffersize or WINDOW
-        begun = [self._call(fn, args, {}) for args in itertools.islice(arguments, window)]
-        self._enqueue(fn, chunksize or 0, begun)
-        return self._results(fn, chunksize or 0, arguments, deque(call.future for call in begun), window, deadline)
+        length, size = 0 if buffersize else _whole_length(iterables), 0
+        snapshot = self._snapshot(fn)
+        if isinstance(snapshot, Snapshot) and (snapshot.stored or len(snapshot.code) > LARGE_FUNCTION_BYTES):
+            snapshot = replace(snapshot, copies=False)
+        key = object()
+
+        def submit_next(count: int) -> list[GridFuture[T]]:
+            nonlocal size
+            calls = [self._call(fn, args, {}) for args in itertools.islice(arguments, count)]
+            size += sum(len(call.arguments) for call in calls)
+            if len(calls) == count and not buffersize:
+                self._unread[key] = function_name(fn)
+            else:
+                self._unread.pop(key, None)
+            return self._enqueue(snapshot, chunksize or 0, calls)
+
+        waiting = deque(submit_next(window))
+        while key in self._unread and len(waiting) <= length and size < MAX_WHOLE_BYTES:
+            waiting.extend(submit_next(window))
+        return self._results(key, submit_next, waiting, window, deadline)
 
     def _results(
         self,
-        fn: Callable[..., T],
-        chunk: int,
-        arguments: Iterator[tuple[Any, ...]],
+        key: object,
+        submit_next: Callable[[int], list[GridFuture[T]]],
         waiting: deque[GridFuture[T]],
         window: int,
         deadline: float | None,
     ) -> Iterator[T]:
+        refill_at = window - max(1, window // 2)
         try:
             while waiting:
                 future = waiting.popleft()
                 yield future.result(None if deadline is None else max(0.0, deadline - time.monotonic()))
                 del future
-                if len(waiting) <= window - max(1, window // 2):
-                    more = [self._call(fn, args, {}) for args in itertools.islice(arguments, window - len(waiting))]
-                    if more:
-                        self._enqueue(fn, chunk, more)
-                        waiting.extend(call.future for call in more)
+                # After a shutdown, further input raises, but only once the submitted calls have been read.
+                if len(waiting) <= refill_at and not (self._shutdown and waiting):
+                    waiting.extend(submit_next(window - len(waiting)))
+                    if len(waiting) < window:
+                        refill_at = -1  # The input has ended.
         finally:
+            self._unread.pop(key, None)
             if waiting:
                 # Nobody reads these results any more. This may be any thread, which happened to collect the iterator:
                 # the calls are taken back on another one.
@@ -206,12 +239,23 @@ class GridExecutor(Executor):
             self._notify()
         try:
             if cancel_futures:
+                self._unread.clear()
                 _aside(self._take_back, calls)
+            self._warn_of_unread()
             if wait:
                 self._wait()
         except KeyboardInterrupt:
             self._leave()
             raise
+
+    def _warn_of_unread(self) -> None:
+        unread, self._unread = self._unread, {}
+        for name in list(unread.values()):
+            logger.warning(
+                "millgrid: the executor ends before `map` of `%s` has read all of its input, and the remaining calls "
+                "never run; read the results inside the `with` block, or pass a `buffersize` above the input's length",
+                name,
+            )
 
     def _wait(self) -> None:
         """Waits for the end of all calls and threads."""
@@ -245,7 +289,8 @@ class GridExecutor(Executor):
 
     def usable(self) -> bool:
         """Whether the executor takes calls in this process."""
-        return not self._shutdown and self._pid == os.getpid()
+        is_spent = self._has_given_up() and all(call.future.done() for call in self._open_calls.copy())
+        return not self._shutdown and not is_spent and self._pid == os.getpid()
 
     # Calls on their way to the grid
 
@@ -262,41 +307,57 @@ class GridExecutor(Executor):
         key, data = "", arguments.data
         if arguments.size > payload.INLINE_BYTES:
             key, data = payload.upload(self._client, arguments), b""
-        call = Call(future, data, key, arguments.shared, executor=self)
+        call = Call(future, data, key, arguments.shared, executor=self, number=next(self._numbers))
         if self._keeps_files:
             call.parameters = Parameters(fn).row(args, kwargs)
         future._call = call
         return call
 
-    def _enqueue(self, fn: Callable[..., Any], chunk: int, calls: list[Call], name: str = "") -> None:
+    def _snapshot(self, fn: Callable[..., Any]) -> Snapshot | MillgridError:
+        """The function as it is now, or the error for the futures of its calls."""
+        try:
+            return self._snapshots.offload(self._snapshots.take(fn))
+        except MillgridError as error:
+            return error
+
+    def _enqueue(
+        self, fn: Snapshot | MillgridError, chunk: int, calls: list[Call], name: str = ""
+    ) -> list[GridFuture[Any]]:
+        futures = [call.future for call in calls]
+        if isinstance(fn, MillgridError):
+            for future in futures:
+                settle(future, results.Outcome(error=fn))
+            return futures
         if not calls:
-            return
+            return futures
         if self._streams is not None:
             self._streams.context = contextvars.copy_context()
-        with self._changed:
-            self._alive()
-            first = self._dispatcher is None
-        if first and EARLY_SECONDS:
+        if EARLY_SECONDS and self._dispatcher is None:
             # An error comes again when calls are sent, and is told to them then.
             with contextlib.suppress(MillgridError):
                 self._watch.begin(EARLY_SECONDS)
         with self._changed:
             self._alive()
+            line = self._line(fn, chunk, name or fn.name)
+            if not line.calls:
+                # Further calls don't make a line ready any sooner.
+                self._has_work.notify()
+            line.calls.extend(calls)
             self._open_calls.update(calls)
-            self._line(fn, chunk, name or function_name(fn)).calls.extend(calls)
             if self._dispatcher is None:
                 self._dispatcher = threading.Thread(target=self._dispatch, name="millgrid-calls", daemon=True)
                 self._dispatcher.start()
-            self._notify()
+        return futures
 
-    def _line(self, fn: Callable[..., Any], chunk: int, name: str) -> Line:
+    def _line(self, fn: Snapshot, chunk: int, name: str) -> Line:
         chunk = 1 if self._keeps_files or (self._single and not chunk) else chunk
-        key = (id(fn), chunk, name)
+        key = (fn, fn.closure, chunk, name)
         line = self._lines.get(key)
         if line is None:
-            if len(self._lines) > 256:
+            if len(self._lines) > 256 or len(fn.code) > LARGE_FUNCTION_BYTES:
                 self._lines = {key: line for key, line in self._lines.items() if line.calls}
             line = self._lines[key] = Line(fn, chunk, name)
+            line.seconds = self._seconds.get(line.timing_key)
         return line
 
     def _notify(self) -> None:
@@ -307,19 +368,16 @@ class GridExecutor(Executor):
 
     def _dispatch(self) -> None:
         while True:
-            with self._changed:
-                ready: Line | None = None
-                while ready is None:
-                    waits = [(at, line) for line in self._lines.values() if (at := line.ready_at()) is not None]
-                    now = time.monotonic()
-                    ready = next((line for at, line in waits if at <= now), None)
-                    if ready is None:
-                        if self._shutdown and not waits and not self._open_calls:
-                            self._readers.shutdown(wait=False)
-                            self._watch.stop()
-                            return
-                        soonest = min((at for at, _ in waits), default=None)
-                        self._has_work.wait(None if soonest is None else soonest - now)
+            ready = self._next_line()
+            if ready is None:
+                self._readers.shutdown(wait=False)
+                self._watch.stop()
+                return
+            if self._has_given_up():
+                with self._changed:
+                    unsent, ready.calls = ready.calls, deque()
+                self._elsewhere(self._abandon, list(unsent))
+                continue
             tasks: list[list[Call]] = []
             try:
                 slots = self._known_slots()
@@ -336,12 +394,35 @@ class GridExecutor(Executor):
                         ready.calls.clear()
                 self._fail(calls, error)
 
+    def _next_line(self) -> Line | None:
+        """Waits for a line whose calls may be sent; none once the executor's work is over."""
+        with self._changed:
+            while self._open_calls or not self._shutdown:
+                if 0 < self._specs.max_running <= len(self._open_tasks):
+                    self._has_work.wait()
+                elif ready := self._ready_lines():
+                    return min(ready, key=lambda line: line.calls[0].number)
+                else:
+                    times = [at for line in self._lines.values() if (at := line.ready_at()) is not None]
+                    self._has_work.wait(min(times) - time.monotonic() if times else None)
+            return None
+
+    def _ready_lines(self) -> list[Line]:
+        now = time.monotonic()
+        return [line for line in self._lines.values() if (at := line.ready_at()) is not None and at <= now]
+
     def _take(self, line: Line, slots: int) -> list[list[Call]]:
         """The next tasks of a line."""
-        # Futures of calls that wait may have been cancelled or set by their users.
-        self._open_calls.difference_update(call for call in line.calls if call.future.done())
-        self._notify()
-        tasks = next_tasks(line, slots)
+        if self._has_given_up():
+            return []
+        if limit := self._specs.max_running:
+            # Calls start in the order of their submits. Quick ones may overtake, or each would need its own job.
+            may_overtake = limit > 1 and line.seconds is not None and line.seconds < QUICK_SECONDS
+            others = (other.calls[0].number for other in self._ready_lines() if other is not line)
+            before = math.inf if may_overtake else min(others, default=math.inf)
+            tasks = next_tasks(line, min(slots, limit), limit - len(self._open_tasks), before)
+        else:
+            tasks = next_tasks(line, slots)
         for task in tasks:
             for call in task:
                 call.sending = True
@@ -365,11 +446,12 @@ class GridExecutor(Executor):
     def _send(self, line: Line, chunks: list[list[Call]]) -> None:
         client = self._client
         alone = all(len(chunk) == 1 for chunk in chunks) or bool(self._options.get("retries"))
-        spec = self._specs.make(line.function, alone=alone, name=line.name)
-        for name in chunks[0][0].shared:
-            spec.inputs.add(source=client._shared.url(name), path=f"inputs/{name}")
+        spec = self._specs.make(line.function, alone=alone, copies=line.function.copies and not line.chunk, name=line.name)
+        client._shared.add_inputs(spec, chunks[0][0].shared)
         self._add_calls(spec, chunks)
         spec.labels[LABEL] = self.id
+        if spec.max_failures:
+            spec.max_failures = max(1, spec.max_failures - self._failures)
         client._resolve_worker_names([spec])
         begun = self._watch.begin()
         job = Job(line, [])
@@ -380,6 +462,7 @@ class GridExecutor(Executor):
             for index, chunk in enumerate(chunks):
                 task = Task(job, index, chunk)
                 job.tasks.append(task)
+                self._open_tasks.add(task)
                 for call in chunk:
                     call.task, call.sending = task, False
             self._notify()
@@ -421,6 +504,8 @@ class GridExecutor(Executor):
                     if task.ended or (task.attempt and task.attempt >= news.attempt):
                         continue
                     task.attempt, task.ended = news.attempt, True
+                if news.state == jobs.TASK_STATE_FAILED:
+                    self._count_failure()
                 plain = None if self._streams else results.plain_answers(self._client, news, job.line.name)
                 if plain is not None:
                     self._read(task, news, plain)
@@ -473,6 +558,7 @@ class GridExecutor(Executor):
             with self._changed:
                 each = found.seconds / found.count
                 line.seconds = each if line.seconds is None else (line.seconds + each) / 2
+                self._seconds[line.timing_key] = line.seconds
                 if line.probes:
                     line.probes.clear()
                     self._notify()
@@ -496,6 +582,8 @@ class GridExecutor(Executor):
                 again.append(call)
                 continue
             ended.append((call, outcome))
+        if news.state == jobs.TASK_STATE_SUCCEEDED and any(outcome.error is not None for _, outcome in ended):
+            self._count_failure()
         self._finish(task, ended, again, quickly=plain is not None)
 
     def _left_by_recall(self, task: Task, calls: list[Call]) -> list[Call]:
@@ -534,9 +622,16 @@ class GridExecutor(Executor):
             if again:
                 line = task.job.line
                 self._line(line.function, chunk, line.name).calls.extendleft(reversed(again))
+            self._open_tasks.discard(task)
+            if self._specs.max_running:
+                # A callback may wait for the call that gets this task's place.
+                self._has_work.notify()
             task.job.open -= 1
             if task.job.open == 0 and task.job.subscription is not None:
                 task.job.subscription.close()
+            if task.job.open == 0 and len(task.job.line.function.code) > payload.SMALL_FUNCTION_BYTES:
+                # Futures keep their job alive, which has no more use for the pickle.
+                task.job.line = Line(replace(task.job.line.function, code=b""), chunk, task.job.line.name)
         if quickly:
             done = [(call, outcome) for call, outcome in ended if settle_quietly(call.future, outcome)]
             self._forget(call for call, _ in done)
@@ -557,7 +652,9 @@ class GridExecutor(Executor):
 
     def _forget(self, calls: Iterable[Call]) -> None:
         with self._changed:
-            self._open_calls.difference_update(calls)
+            for call in calls:
+                self._open_calls.discard(call)
+                call.release()
             self._notify()
 
     def _settle_elsewhere(self, ended: list[tuple[Call, results.Outcome]]) -> None:
@@ -582,15 +679,35 @@ class GridExecutor(Executor):
         with self._changed:
             for call in calls:
                 call.sending = False
+                if call.task is not None:
+                    self._open_tasks.discard(call.task)
             self._notify()
         self._settle_elsewhere([(call, results.Outcome(error=error)) for call in calls])
 
     # Taking calls back
 
-    def _cancel(self, call: Call) -> bool:
-        if not call.future.done():
+    def _has_given_up(self) -> bool:
+        return 0 < self._specs.max_failures <= self._failures
+
+    def _count_failure(self) -> None:
+        with self._changed:
+            self._failures += 1
+            if self._failures != self._specs.max_failures:
+                return
+            calls = list(self._open_calls)
+        logger.warning("millgrid: `max_failures=%d` is reached; further calls are cancelled", self._specs.max_failures)
+        self._elsewhere(self._take_back, calls)
+
+    def _abandon(self, calls: list[Call]) -> None:
+        """Ends unsent calls. One that was to be sent again counts as running, and can only fail."""
+        self._cancelled(calls)
+        outcome = results.Outcome(error=CancelledError("the executor has reached `max_failures`"))
+        self._settle([(call, outcome) for call in calls])
+
+    def _cancel(self, call: Call, future: GridFuture[Any]) -> bool:
+        if not future.done():
             self._take_back([call])
-        return call.future.cancelled()
+        return future.cancelled()
 
     def _take_back(self, calls: list[Call]) -> None:
         """Cancels calls that have not begun. That cancels whole tasks: their other calls are sent again."""
@@ -633,6 +750,15 @@ class GridExecutor(Executor):
         self._forget([call for call in calls if call.future._cancel_here()])
 
 
+def _whole_length(iterables: Iterable[Iterable[Any]]) -> int:
+    """The length of an input that may be submitted whole, or else 0."""
+    for iterable in iterables:
+        with contextlib.suppress(OverflowError, NotImplementedError):
+            if 0 < (length := operator.length_hint(iterable)) <= MAX_WHOLE:
+                return length
+    return 0
+
+
 def _aside(work: Callable[..., None], *arguments: object) -> None:
     """Runs work that calls the grid on a thread that Ctrl-C can't interrupt, and waits for it.
 
@@ -658,6 +784,7 @@ def _at_exit() -> None:
         try:
             if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
                 executor._tell_interrupt("waiting for all submitted calls before exiting")
+            executor._warn_of_unread()
             executor._drain()
         except KeyboardInterrupt:
             for left in list(_EXECUTORS):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 import cloudpickle
@@ -14,8 +15,10 @@ from .._grammar import refuse
 from .._spec import add_rows
 from .._wire import REVISION_RULES, jobs
 from . import payload
+from .packing import Packer
 from .payload import CallOptions, Pickled, function_name
 from .remote import RemoteFunction
+from .shared import SHARED_BYTES
 
 if TYPE_CHECKING:
     from .._flow import Flow
@@ -45,6 +48,10 @@ def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs
     function, options = what, CallOptions()
     if isinstance(what, RemoteFunction):
         function, options = what.function, what.options
+    if isinstance(function, partial) and type(function).__call__ is partial.__call__:
+        # Its constants may be results of the flow.
+        args, kwargs = (*function.args, *args), {**function.keywords, **kwargs}
+        function = function.func
     client = flow._client
     pickled, used = _pickled(flow, args, dict(kwargs), function_name(function))
     spec = payload.make_spec(client, function, options, alone=True, value=True)
@@ -60,6 +67,7 @@ def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs
             spec.inputs.add(source=f"job:0/{value}", path=f"inputs/{number}", jobs_back=position - number)
         else:
             spec.inputs.add(source=f"{where}{number}/value", path=f"inputs/{number}")
+    client._shared.add_inputs(spec, pickled.shared)
     # A row would make the job an array, whose files have a directory for its one index.
     if pickled.size > payload.INLINE_BYTES or options.get("outputs"):
         key = payload.upload(client, pickled)
@@ -68,7 +76,12 @@ def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs
         add_rows(spec, [payload.row([pickled.data])], client._blobs.store)
     success = jobs.DEPENDENCY_CONDITION_SUCCESS
     edges = [(job, success, ()) for job in used.values()]
+    # Each call is a job, so `max_running` becomes that many chains of calls.
+    earlier = flow._limited.setdefault(spec.name, []) if spec.max_running else []
+    if 0 < spec.max_running <= len(earlier) and earlier[-spec.max_running]._position not in used:
+        edges.append((earlier[-spec.max_running], jobs.DEPENDENCY_CONDITION_ANY, ()))
     job = flow._add(spec, edges, cast("type[FlowJob]", FlowCall))
+    earlier.append(job)
     job._streams_output = options.get("stream_output", False)
     return job
 
@@ -86,6 +99,9 @@ def _pickled(
     except Exception as error:
         raise Unpicklable(f"an argument of `{name}` can't be pickled: {error}") from error
     pickled = Pickled(file.getvalue(), tuple(buffers))
+    payload.refuse_pipes(pickled.data, name)
+    if pickled.size >= SHARED_BYTES:
+        return payload.packed(args, kwargs, Packer(flow._client._shared, pickler.persistent_id), buffers), pickler.used
     if buffers and pickled.size <= payload.INLINE_BYTES:
         # Small buffers are copied, so that the arguments make one row.
         whole = io.BytesIO()

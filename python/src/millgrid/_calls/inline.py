@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import pickle
+import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Executor
+from concurrent.futures import Executor, ThreadPoolExecutor
+from types import CoroutineType
 from typing import Any, NoReturn, TypeVar
 
 from .._errors import MillgridError, RemoteTraceback, Unpicklable
-from . import payload, pickles, results
+from . import classes, payload, pickles, results
 from .calls import GridFuture, inline_files_error
 
 T = TypeVar("T")
@@ -18,13 +19,17 @@ def outcome(function: Callable[..., Any], args: Iterable[Any], kwargs: dict[str,
     """Calls a copy of the function with copies of the arguments; a copy of the outcome."""
     name = payload.function_name(function)
     try:
-        copy = pickle.loads(payload.pickled_function(function))
+        copy = classes.loads(payload.pickled_function(function))
         sent = payload.pickled(tuple(args), kwargs, name)
-        own_args, own_kwargs = pickle.loads(sent.data, buffers=sent.buffers)
+        own_args, own_kwargs = classes.loads(sent.data, buffers=sent.buffers)
     except MillgridError as error:
         return results.Outcome(error=error)
     try:
         value = copy(*own_args, **own_kwargs)
+        if isinstance(value, CoroutineType):
+            # This thread may have a running loop already.
+            with ThreadPoolExecutor(1) as thread:
+                value = thread.submit(asyncio.run, value).result()
     except KeyboardInterrupt:
         raise  # Ctrl-C is meant for this process, and is no result of the call.
     except BaseException as error:
@@ -33,7 +38,7 @@ def outcome(function: Callable[..., Any], args: Iterable[Any], kwargs: dict[str,
         error.__cause__ = RemoteTraceback(traceback.format_exc())
         return results.Outcome(error=error)
     try:
-        return results.Outcome(pickle.loads(pickles.dumps(value, None)))
+        return results.Outcome(classes.loads(pickles.dumps(value, None)))
     except Exception as error:
         return results.Outcome(error=Unpicklable(f"the result of `{name}` can't be pickled: {error}"))
 

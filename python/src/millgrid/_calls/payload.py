@@ -8,10 +8,12 @@ import os
 import pickle
 import platform
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+import weakref
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from importlib import resources
+from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 import cloudpickle
@@ -27,6 +29,7 @@ from .._spec import ImageOptions, Needs, Output, ProjectOptions, add_image, add_
 from .._wire import CALLS_VARIABLE, jobs, request_id
 from . import making, pickles, support
 from .fit import refuse_if_nowhere
+from .packing import Packer
 from .shared import SHARED_BYTES, Shared
 
 if TYPE_CHECKING:
@@ -42,7 +45,7 @@ ALONE_BYTES = 4 << 10
 #: A pickled function up to this size lies in the head of its calls.
 SMALL_FUNCTION_BYTES = 16 << 10
 #: The program that tasks run, in this order; `runner.py` says more.
-_PROGRAM = "pickles.py", "failures.py", "ending.py", "runner.py", "traces.py", "returning.py", "server.py"
+_PROGRAM = "pickles.py", "failures.py", "ending.py", "crashes.py", "runner.py", "traces.py", "returning.py", "server.py"
 #: Finds an interpreter: a path that is there, or a name on the PATH.
 _LAUNCH = (
     'for p in "$@"; do case "$p" in /*) test -x "$p" || continue;; *) command -v "$p" >/dev/null 2>&1 || continue;; '
@@ -50,6 +53,8 @@ _LAUNCH = (
     'echo "* refused mismatch none of these interpreters was found: $*"; exit 127'
 )
 _FILE = "millgrid_call.py"
+#: The class of a pipe's end in a pickle, which has only its descriptor's number: on a worker, that is another file.
+_PIPE = b"\x8c\x1amultiprocessing.connection\x94\x8c\nConnection"
 
 
 class CallOptions(Needs, ImageOptions, ProjectOptions, total=False):
@@ -66,6 +71,8 @@ class CallOptions(Needs, ImageOptions, ProjectOptions, total=False):
     outputs: Sequence[str] | Mapping[str, str | Output]
     #: Print what the calls print while they run, in your terminal or notebook.
     stream_output: bool
+    #: Another name for `max_running`, as in `ProcessPoolExecutor`.
+    max_workers: int | None
 
 
 @dataclass(frozen=True)
@@ -85,11 +92,13 @@ class Pickled:
         return len(self.data) + sum(buffer.nbytes for buffer in self.buffers)
 
 
-def pickled(args: tuple[Any, ...], kwargs: Mapping[str, Any], name: str, shared: Shared | None = None) -> Pickled:
+def pickled(
+    args: tuple[Any, ...], kwargs: Mapping[str, Any], name: str, shared: Shared | Packer | None = None
+) -> Pickled:
     """Pickles the arguments of one call.
 
     Args:
-        shared: Where large buffers go that other calls may have, too.
+        shared: Where large buffers go that other calls may have, too; the calls of a chunk have one packer.
     Raises:
         Unpicklable: The arguments can't be pickled.
     """
@@ -99,13 +108,32 @@ def pickled(args: tuple[Any, ...], kwargs: Mapping[str, Any], name: str, shared:
     except Exception as error:
         culprit = _culprit(args, kwargs)
         hint = "open files, locks and connections can't be sent; make them in the function"
-        raise Unpicklable(f"{culprit} of `{name}` can't be pickled: {error}", hint=hint) from error
+        raise _unpicklable(f"{culprit} of `{name}`", error, hint) from error
+    refuse_pipes(data, name)
     if buffers and len(data) + sum(buffer.nbytes for buffer in buffers) <= INLINE_BYTES:
         return Pickled(pickles.dumps((args, dict(kwargs)), None))
-    if shared is None or not any(buffer.nbytes >= SHARED_BYTES for buffer in buffers):
-        return Pickled(data, tuple(buffers))
-    data, buffers, names = shared.pickled((args, dict(kwargs)))
-    return Pickled(data, tuple(buffers), shared=names)
+    whole = Pickled(data, tuple(buffers))
+    if shared is None or whole.size < SHARED_BYTES:
+        return whole
+    return packed(args, kwargs, Packer(shared) if isinstance(shared, Shared) else shared, buffers)
+
+
+def packed(args: tuple[Any, ...], kwargs: Mapping[str, Any], packer: Packer, found: Iterable[memoryview]) -> Pickled:
+    """Pickles large arguments, and stores the parts that other calls may have too. `found` has their buffers."""
+    data, buffers = packer.pack(args, dict(kwargs), any(one.nbytes >= SHARED_BYTES for one in found))
+    return Pickled(data, tuple(buffers), shared=tuple(sorted(packer.names)))
+
+
+def refuse_pipes(data: bytes, name: str) -> None:
+    """Raises `Unpicklable` if these pickled arguments contain an end of a `multiprocessing.Pipe`."""
+    if _PIPE in data:
+        raise Unpicklable(f"an argument of `{name}` is a pipe, which can't leave this machine", hint="return the data")
+
+
+def _unpicklable(what: str, error: Exception, hint: str) -> Unpicklable:
+    if isinstance(error, Unpicklable):
+        return Unpicklable(f"{what} can't be pickled: {error.message}", hint=error.hint)
+    return Unpicklable(f"{what} can't be pickled: {error}", hint=hint)
 
 
 def _culprit(args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
@@ -142,7 +170,43 @@ def pickled_function(function: Callable[..., Any]) -> bytes:
         return data
     except Exception as error:
         hint = "does it use an open file, a lock or a connection of this process? make them in the function"
-        raise Unpicklable(f"the function `{function_name(function)}` can't be pickled: {error}", hint=hint) from error
+        raise _unpicklable(f"the function `{function_name(function)}`", error, hint) from error
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """A function as it was at one moment, with its globals and its object. It keeps none of them alive."""
+
+    code: bytes
+    name: str
+    called: str
+    #: The source file of a function that travels by value, and its line there.
+    file: str
+    line: int
+    needs_cloudpickle: bool
+    #: Tells closures with equal pickles apart, which must not share their variables in one task.
+    closure: object = field(compare=False)
+    #: The name of the pickle in `Shared`, which then replaces `code`.
+    stored: str = ""
+    #: Calls that the executor batches each get a copy of the function's object.
+    copies: bool = True
+
+    @staticmethod
+    def of(function: Callable[..., Any]) -> Snapshot:
+        """Raises `Unpicklable` if the function can't be pickled."""
+        code = pickled_function(function)
+        needs_cloudpickle = b"cloudpickle" in code
+        file = _file_of(function) if needs_cloudpickle else ""
+        line = getattr(getattr(function, "__code__", None), "co_firstlineno", 0)
+        closure = weakref.ref(function) if isinstance(function, FunctionType) and function.__closure__ else None
+        return Snapshot(code, function_name(function), called(function), file, line, needs_cloudpickle, closure)
+
+
+def offloaded(client: Client, snapshot: Snapshot) -> Snapshot:
+    """Moves a large pickle to S3, if the client has a store."""
+    if len(snapshot.code) <= MAX_LOCAL_FILE_BYTES or not client._storage.configured:
+        return snapshot
+    return replace(snapshot, code=b"", stored=client._shared.put(memoryview(snapshot.code)))
 
 
 def check(client: Client, options: CallOptions) -> jobs.JobSpec:
@@ -159,6 +223,12 @@ def check(client: Client, options: CallOptions) -> jobs.JobSpec:
     if project.env is not None and options.get("python"):
         raise refuse("python", "`env` already chooses the Python environment", "give one of the two")
     spec = needs(_names.with_numbers(client._grid, options), client.settings.queue, project.variables)
+    if (max_workers := options.get("max_workers")) is not None:
+        if not isinstance(max_workers, int) or not 0 < max_workers < 2**32:
+            raise refuse("max_workers", f"{max_workers!r} is not a whole number from 1 to {2**32 - 1}")
+        if spec.max_running not in (0, max_workers):
+            raise refuse("max_workers", "it is another name for `max_running`, which differs", "give one of the two")
+        spec.max_running = max_workers
     add_image(spec, options)
     add_outputs(spec, options.get("outputs") or ())
     if "image" in options and "entrypoint" not in options:
@@ -167,14 +237,15 @@ def check(client: Client, options: CallOptions) -> jobs.JobSpec:
     return spec
 
 
-def make_spec(client: Client, function: Callable[..., Any], options: CallOptions, *, alone: bool,
-              value: bool = False, code: bytes = b"", name: str = "") -> jobs.JobSpec:
+def make_spec(client: Client, function: Callable[..., Any] | Snapshot, options: CallOptions, *, alone: bool,
+              value: bool = False, copies: bool = False, chunks: bool = False, name: str = "") -> jobs.JobSpec:
     """A job of functions but for its rows.
 
     Args:
         alone: Each task has one call, and fails as its function does.
         value: The result is for other jobs, too. The caller sets the prefix of the job's last output.
-        code: The pickled function, if it was pickled before.
+        copies: Each call of a task gets its own copy of the object that the function is bound to.
+        chunks: Tasks have several calls, and no client sends the others again when one crashes.
         name: The function's name, if it only stands for another one.
     """
     store = client._blobs.store
@@ -186,8 +257,10 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
         environment = replace(environment, python="python")
     if "image" not in options and not project.is_built_by_worker:
         refuse_if_nowhere(client, environment)
-    spec.name = spec.name or (name or function_name(function)).replace("{", "").replace("}", "")
-    code = code or pickled_function(function)
+    snapshot = function if isinstance(function, Snapshot) else Snapshot.of(function)
+    spec.name = spec.name or (name or snapshot.name).replace("{", "").replace("}", "")
+    snapshot = offloaded(client, snapshot)
+    code = snapshot.code
     # The runner lies in the attempt's directory, so that tasks start there and go elsewhere themselves.
     chdir, spec.chdir = spec.chdir, ""
     add_inputs(spec, options.get("inputs", {}), store, client._archives, keep_links=options.get("keep_links", False))
@@ -204,7 +277,7 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
     shipped = {path: inside for path in paths if making.is_own_code(path) and (inside := project.inside(path))}
     head: dict[str, Any] = {
         "python": f"{sys.implementation.name} {sys.version_info[0]}.{sys.version_info[1]}",
-        "cloudpickle": cloudpickle.__version__ if b"cloudpickle" in code else "",
+        "cloudpickle": cloudpickle.__version__ if snapshot.needs_cloudpickle else "",
         "platform": f"{platform.system()} {platform.machine()}",
         "modules": _versions(),
         "path": [path for path in paths if path not in shipped],
@@ -217,10 +290,13 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
         "store": bool(where),
         "alone": alone,
         "value": value,
-        "called": f"{called(function)} {name}",
-        "file": _file_of(function) if b"cloudpickle" in code else "",
+        "chunks": chunks,
+        "copies": copies,
+        "called": f"{snapshot.called} {name}",
+        "file": snapshot.file,
         # A small function needs no file of its own, which would have to be made for every task.
-        "function": code if len(code) <= SMALL_FUNCTION_BYTES else None,
+        "function": code if 0 < len(code) <= SMALL_FUNCTION_BYTES else None,
+        "shared_function": snapshot.stored,
     }
     spec.env[CALLS_VARIABLE] = "1"
     spec.env["MILLGRID_CALL_FILE"] = _FILE
@@ -237,8 +313,12 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
     if not options.get("fresh", bool(spec.outputs)):
         spec.fork_server.group = client._group + _meaning(head, archives, spec)
     spec.answers = True
+    if chunks and not (spec.at_most_once or "retries" in options or spec.retry.rules):
+        _retry_crashes(spec)
     add_file(spec, "call.head", pickle.dumps(head, 4), store)
-    if head["function"] is None:
+    if head["shared_function"]:
+        client._shared.add_inputs(spec, [head["shared_function"]])
+    elif head["function"] is None:
         _add_code(client, spec, "call.function", code, where)
     for name in head["archives"]:
         _add_code(client, spec, name, archives[name], where)
@@ -247,6 +327,15 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
     elif where:
         spec.outputs.add(glob=f"{own}results/*", prefix=where + "{job}/{index}/{attempt}/", optional=True)
     return spec
+
+
+def _retry_crashes(spec: jobs.JobSpec) -> None:
+    """Gives a crashed chunk the attempt that isolates the guilty call. Exit code 1 means that a call has raised."""
+    spec.retry.retries = 1
+    spec.retry.rules.add(cause=jobs.CAUSE_SIGNAL)
+    # A rule has at most 64 codes.
+    for first in range(2, 256, 64):
+        spec.retry.rules.add(cause=jobs.CAUSE_EXIT_CODE, exit_codes=range(first, min(first + 64, 256)))
 
 
 def _meaning(head: Mapping[str, Any], archives: Mapping[str, bytes], spec: jobs.JobSpec) -> str:
@@ -297,9 +386,31 @@ def add_named_rows(client: Client, spec: jobs.JobSpec, rows: Iterable[Mapping[st
         client._archives.add_task_files(spec, task_files.found, client._blobs.store, keep_links=keep_links)
 
 
-def add_large(client: Client, spec: jobs.JobSpec, column: str = "key") -> None:
+def add_large(client: Client, spec: jobs.JobSpec, column: str = "key", *, chunks: bool = False) -> None:
     """Makes a job of calls whose arguments lie on S3: each row has their key in this column."""
-    spec.inputs.add(source=f"{client._storage.prefix}arguments/{{{column}}}", path="call.arguments")
+    path = "call.chunk" if chunks else "call.arguments"
+    spec.inputs.add(source=f"{client._storage.prefix}arguments/{{{column}}}", path=path)
+
+
+def joined(calls: Sequence[Pickled]) -> Pickled:
+    """A chunk for `upload`: each of its parts is the file of one call."""
+    files = [b"".join([*pickles.head_of([one.data, *one.buffers]), one.data, *one.buffers]) for one in calls]
+    return Pickled(files[0], tuple(map(memoryview, files[1:])))
+
+
+def add_shared(client: Client, spec: jobs.JobSpec, tasks: Sequence[Collection[str]]) -> list[dict[str, str]]:
+    """Has each task download the shared parts that it needs, and no others; returns more columns for each row."""
+    common = set(tasks[0]).intersection(*tasks) if tasks else set()
+    count = max(map(len, tasks), default=0) - len(common)
+    columns = [f"millgrid.part{number}" for number in range(count)]
+    client._shared.add_inputs(spec, [*sorted(common), *(f"{{{column}}}" for column in columns)])
+    if not columns:
+        return [{}] * len(tasks)
+
+    # Every task has every input, so tiny objects fill the columns that it doesn't need.
+    spare = max(map(len, tasks)) - min(map(len, tasks))
+    fillers = [client._shared.put(memoryview(bytes([number]))) for number in range(spare)]
+    return [dict(zip(columns, [*sorted(set(names) - common), *fillers])) for names in tasks]
 
 
 def upload(client: Client, call: Pickled) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import os
 import sys
 import threading
 import warnings
@@ -14,15 +15,15 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overlo
 import cloudpickle
 
 from .. import _default, _sweeps
-from .._errors import Unpicklable
 from .._grammar import refuse
 from .._jobs import Job
 from .._wire import CALLS_VARIABLE
-from . import payload, sizes
+from . import columns, payload, sizes
 from . import results as answers
 from .calls import GridFuture
 from .executor import GridExecutor
 from .inline import InlineCalls, inline_future
+from .packing import Packer
 from .parameters import CALL, Parameters
 from .payload import CallOptions, function_name
 
@@ -107,6 +108,8 @@ class RemoteFunction(Generic[P, T]):
         return self.function(*args, **kwargs)
 
     def __reduce__(self) -> str | tuple[object, ...]:
+        if isinstance(self.function, functools.partial):
+            return (_restorer(), (self.function, cloudpickle.dumps(self.options)))
         name = self.function.__qualname__
         module = sys.modules.get(self.function.__module__)
         if self.function.__module__ != "__main__" and getattr(module, name, None) is self:
@@ -121,6 +124,11 @@ class RemoteFunction(Generic[P, T]):
     def with_options(self, **options: Unpack[CallOptions]) -> RemoteFunction[P, T]:
         """The same function, with these options in addition to its own or in place of them."""
         return RemoteFunction(self.function, self._client, cast(CallOptions, {**self.options, **options}))
+
+    def partial(self, /, *args: Any, **kwargs: Any) -> RemoteFunction[..., T]:
+        """The same function with these arguments in every call, as with `functools.partial`."""
+        function: Callable[..., T] = self.function
+        return RemoteFunction(functools.partial(function, *args, **kwargs), self._client, self.options)
 
     def submit(self, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
         """Calls the function on the grid; a `concurrent.futures.Future` of its result.
@@ -144,20 +152,14 @@ class RemoteFunction(Generic[P, T]):
 
         Args:
             iterables: Of positional arguments.
-            named: Of keyword arguments.
+            named: Of keyword arguments. Pass constants with `partial`.
             product: Every combination, the first varying slowest; otherwise one of each, as long as all have some.
             max_running: Tasks that may run at once.
             chunksize: Calls in one task; always one with `outputs`.
         Raises:
             InvalidArgument: There is no call.
         """
-        combine = itertools.product if product else zip
-        names = list(named)
-        positional = len(iterables)
-        rows = combine(*iterables, *named.values())
-        return self._array(
-            ((row[:positional], dict(zip(names, row[positional:]))) for row in rows), max_running, chunksize
-        )
+        return self._array(columns.calls(iterables, named, product=product), max_running, chunksize)
 
     def starmap(
         self, arguments: Iterable[Iterable[Any]], *, max_running: int | None = None, chunksize: int = 1
@@ -178,9 +180,10 @@ class RemoteFunction(Generic[P, T]):
         client = self._client or _default.client()
         options: CallOptions = {**self.options}
         if max_running is not None:
+            options.pop("max_workers", None)
             options["max_running"] = max_running
         name = function_name(self.function)
-        spec = payload.make_spec(client, self.function, options, alone=True)
+        spec = payload.make_spec(client, self.function, options, alone=True, chunks=chunksize > 1)
         self._add_calls(client, spec, calls, chunksize, name)
         if options.get("outputs"):
             _sweeps.warn_of_mistakes(spec, ())
@@ -202,35 +205,46 @@ class RemoteFunction(Generic[P, T]):
         tasks: list[list[payload.Pickled]] = []
         parameters = Parameters(self.function)
         rows: list[dict[str, object]] = []
+        counts: list[int] = []
+        shared: list[tuple[str, ...]] = []
         large = False
+
+        def upload(task: list[payload.Pickled]) -> str:
+            return task[0].key or payload.upload(client, payload.joined(task) if chunksize > 1 else task[0])
+
         while chunk := list(itertools.islice(calls, chunksize)):
-            arguments = [payload.pickled(args, kwargs, name) for args, kwargs in chunk]
-            size = sum(one.size for one in arguments)
+            packer = Packer(client._shared)
+            arguments = [payload.pickled(args, kwargs, name, packer) for args, kwargs in chunk]
+            size = sum(one.size for one in arguments) + 6 * (len(chunk) - 1)  # A row also has their lengths.
+            counts.append(len(chunk))
+            shared.append(tuple(packer.names))
             tasks.append(arguments)
             rows.append(parameters.row(*chunk[0]) if chunksize == 1 else {})
             if size <= payload.ROW_BYTES and not any(one.buffers for one in arguments):
                 continue
-            if chunksize > 1:
-                hint = "use a smaller `chunksize`; with `chunksize=1`, larger arguments go through S3"
-                raise Unpicklable(f"arguments of `{name}` have {size} bytes, 92 KiB at most in one task", hint=hint)
             if not large:
                 # Without a store for large arguments, this raises before anything is sent.
-                payload.add_large(client, spec, CALL)
+                payload.add_large(client, spec, CALL, chunks=chunksize > 1)
                 large = True
             # Large arguments go to S3 at once, and don't stay in memory.
-            tasks[-1] = [payload.Pickled(b"", key=payload.upload(client, arguments[0]))]
+            tasks[-1] = [payload.Pickled(b"", key=upload(arguments))]
         sent: Iterable[str] = (payload.row(one.data for one in task) for task in tasks)
         if large:
             with ThreadPoolExecutor(_UPLOADS, "millgrid-uploads") as uploads:
-                sent = list(uploads.map(lambda task: task[0].key or payload.upload(client, task[0]), tasks))
-        spec.env[CALLS_VARIABLE] = sizes.encode(map(len, tasks))
-        payload.add_named_rows(client, spec, ({**row, CALL: call} for row, call in zip(rows, sent)), self.options)
+                sent = list(uploads.map(upload, tasks))
+        spec.env[CALLS_VARIABLE] = sizes.encode(counts)
+        parts = payload.add_shared(client, spec, shared)
+        # Coordinators show a row only up to `CALL`.
+        whole_rows = ({**row, CALL: call, **own} for row, call, own in zip(rows, sent, parts))
+        payload.add_named_rows(client, spec, whole_rows, self.options)
 
     def _executor(self) -> GridExecutor:
         client = self._client or _default.client()
         with self._lock:
             executor = self._executors.get(id(client))
             if executor is None or not executor.usable():
+                if executor is not None and executor._pid == os.getpid():
+                    executor.shutdown(wait=False)
                 executor = self._executors[id(client)] = GridExecutor(client, self.options)
             return executor
 

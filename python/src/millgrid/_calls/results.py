@@ -33,7 +33,7 @@ from .._grammar import refuse
 from .._jobs import telling_interrupt
 from .._watch import ENDED_TASK, Change, pages
 from .._wire import CALLS_VARIABLE, GET_JOB, jobs
-from . import pickles
+from . import classes, parts, pickles
 from .sizes import TaskSizes
 
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ def plain_answers(client: Client, task: jobs.Task, name: str) -> Answers | None:
     return found if whole and not failed else None
 
 
-def answers(client: Client, task: jobs.Task, name: str, load: Callable[[bytes], Any] = pickle.loads) -> Answers:
+def answers(client: Client, task: jobs.Task, name: str, load: Callable[[bytes], Any] = classes.loads) -> Answers:
     """The answers of an ended task's last attempt: told with its end, or else in its log."""
     if task.cause == jobs.CAUSE_STAGE_IN and task.detail.startswith(NOT_BUILT):
         return Answers(refused=Outcome(error=_not_built(client, task, name)))
@@ -153,7 +153,8 @@ def _outcome(
         return Outcome(error=_unpublished(task, name))
     try:
         if kind == b"ok":
-            return Outcome(load(a2b_base64(words[2])))
+            data = a2b_base64(words[2])
+            return Outcome(_load_file(io.BytesIO(data)) if data.startswith(pickles.MAGIC) else load(data))
         if kind == b"raised":
             return Outcome(error=_raised(a2b_base64(words[2])))
         if kind == b"stored":
@@ -169,7 +170,17 @@ def _outcome(
         failed = Unpicklable(f"the result of `{name}` can't be unpickled here: {error}", hint=hint)
         failed.__cause__ = error
         return Outcome(error=failed)
+    if words[2] == b"died":
+        return Outcome(error=_crashed(task, name, int(words[0]), words[3].decode()))
     return Outcome(error=_refused(words[2].decode(), words[3].decode() if len(words) > 3 else "", name, task.worker))
+
+
+def _crashed(task: jobs.Task, name: str, number: int, how: str) -> InterpreterDied:
+    """The error of a call whose task went on in another interpreter."""
+    task_id = f"{task.job_id}.{task.index}"
+    message = f"call {number} of `{name}` ended its interpreter on {task.worker} (task {task_id}): {how}"
+    reason = "SIGNAL" if how.startswith("signal") else "EXIT_CODE"
+    return InterpreterDied(message, hint=f"see `millgrid logs {task_id}`", reason=reason)
 
 
 def _lacks_files(client: Client, task: jobs.Task) -> bool:
@@ -206,7 +217,12 @@ def _stored(client: Client, task: jobs.Task, file: str) -> Any:
     if not etag:
         raise ResultLost(f"can't tell which version of {url} holds the result", reason="NO_VERSION")
     _, body = client._storage.get(url, etag)
-    return pickles.load(_Body(body))
+    return _load_file(_Body(body))
+
+
+def _load_file(file: Any) -> Any:
+    data, *buffers = pickles.read_parts(file)
+    return classes.loads(data, buffers)
 
 
 class _Body:
@@ -227,7 +243,7 @@ def _raised(data: bytes) -> BaseException:
     remote = RemoteTraceback(text)
     if pickled is not None:
         try:
-            error = pickle.loads(pickled)
+            error = classes.loads(pickled)
             if isinstance(error, BaseException):
                 # The exception's own cause stays in the text.
                 error.__cause__ = remote
@@ -314,6 +330,11 @@ def died(task: jobs.Task, name: str, number: int) -> CallFailed:
 def outcomes(client: Client, job: Job, timeout: float | None = None) -> list[Outcome]:
     """The outcomes of all calls of a job of functions, in their order; waits for them."""
     known = _job_of_calls(job)
+    parts.warn_if_partial(known)
+    return _outcomes(client, job, known, timeout)
+
+
+def _outcomes(client: Client, job: Job, known: jobs.Job, timeout: float | None) -> list[Outcome]:
     read: list[list[Outcome] | None] = []
     for _ in range(LOST_RETRIES + 1):
         job.wait(timeout)
@@ -360,6 +381,7 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
     """
     deadline = None if timeout is None else time.monotonic() + timeout
     known = _job_of_calls(job)
+    parts.warn_if_partial(known)
     sizes = TaskSizes(known.spec.env[CALLS_VARIABLE], known.task_count)
     _out_of_date.warn(client._grid, known)
     read: queue.SimpleQueue[tuple[int, list[Outcome] | BaseException]] = queue.SimpleQueue()
@@ -451,4 +473,4 @@ def only_result(client: Client, job: Job, timeout: float | None = None) -> Any:
 
     if job.wait(timeout).state == "skipped":
         job.raise_for_status()
-    return outcomes(client, job)[0].get()
+    return _outcomes(client, job, known, None)[0].get()
