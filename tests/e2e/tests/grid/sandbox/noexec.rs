@@ -1,6 +1,6 @@
 //! A worker whose state directory is mounted with `noexec`.
 
-use e2e::{CommandLine, Grid, Machine, Options};
+use e2e::{Grid, Machine, Options};
 
 #[test]
 fn a_worker_warns_of_noexec_and_runs_the_machines_own_programs() {
