@@ -12,6 +12,8 @@ use crate::{
 
 /// Advice that takes longer is left out.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// A worker's words for a start that hung, which more time wouldn't help.
+const NEVER_STARTED: &str = "never started";
 
 /// Prints the advice for a job's failures as hints.
 pub async fn tell(job: &Job, grid: &client::Grid, context: &Context) {
@@ -47,7 +49,8 @@ async fn of_group(job: &Job, group: &FailureGroup, grid: &client::Grid) -> Optio
         }
         Cause::TimeLimit => {
             let task = get_task(job.id, index, grid).await?;
-            Advice::more_time(job, group, &task)
+            let has_run = !task.detail.contains(NEVER_STARTED);
+            Advice::more_time(job, group, &task).filter(|_| has_run)
         }
         Cause::StageOut => {
             let task = get_task(job.id, index, grid).await?;

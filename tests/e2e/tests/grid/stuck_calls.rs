@@ -58,6 +58,12 @@ fn a_hung_share_holds_up_only_the_tasks_that_use_it_even_if_the_agent_restarts()
     });
 
     grid.succeeds(grid.submit_shell(&[], "echo fine"), LIMIT);
+    // This task may have failed for lack of the inner directory, so it needs no retry of its own.
+    grid.succeeds(
+        grid.submit_shell(&["--retries=0"], "test {attempt} != 1"),
+        LIMIT,
+    );
+
     grid.millgrid(["cancel", &linked.to_string()]).ok();
     grid.wait_for_state(linked, "cancelled", LIMIT);
 
@@ -81,6 +87,12 @@ fn a_cancel_and_a_time_limit_end_tasks_whose_directory_hangs() {
     let array = grid.submit_shell(&["--chdir", path, "--array", "1-10"], "true");
     let limited = grid.submit_shell(&["--chdir", path, "--time", "1s"], "true");
     grid.fails(limited, "time_limit", LIMIT);
+    let said = grid
+        .shell(&format!("millgrid explain {limited} 2>&1"))
+        .stdout;
+    assert!(said.contains("never started"), "{said}");
+    assert!(!said.contains("--time 2s"), "{said}");
+
     grid.succeeds(grid.submit_shell(&[], "true"), LIMIT);
 
     grid.millgrid(["cancel", &array.to_string()]).ok();

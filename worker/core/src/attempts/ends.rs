@@ -197,7 +197,7 @@ impl Core {
         // The machine can only be to blame if the process ended by itself.
         if kill.is_none() {
             if ended.detail.starts_with(crate::LACKED_PATH) {
-                let fault = std::mem::take(&mut ended.detail);
+                let fault = ended.detail.clone();
                 ended = crate::disks::blame_worker(ended, &fault);
             }
             ended = self.disks.blamed(ended);

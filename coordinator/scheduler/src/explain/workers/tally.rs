@@ -177,7 +177,7 @@ impl Tally {
 
         let Sampled { workers, example } = &self.paused;
         let what = format!("paused for this job after its tasks failed there, e.g. `{example}`");
-        let advice = "check that machine; `millgrid worker uncordon NAME` ends its pause at once";
+        let advice = "the fault may be the job's or that machine's, so it waits for another; `millgrid worker uncordon NAME` ends the pause";
         reasons.extend(self.report(WaitReason::WorkerDraining, *workers, &what, advice));
 
         let what = "drained, they get no further tasks";
