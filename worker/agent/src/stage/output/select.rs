@@ -21,7 +21,7 @@ use crate::{
 /// The most files that one attempt may leave; more are refused.
 const MAX_FILES: usize = 100_000;
 /// S3's limit on a key, in bytes of UTF-8.
-pub(in crate::stage) const MAX_KEY_BYTES: usize = 1_024;
+pub const MAX_KEY_BYTES: usize = 1_024;
 
 /// A file that is to become an object.
 #[derive(Debug, Clone, PartialEq, Eq)]

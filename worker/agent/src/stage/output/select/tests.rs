@@ -308,15 +308,15 @@ fn links_that_lead_elsewhere_are_refused_by_their_name() {
 #[test]
 fn links_can_not_make_a_walk_endless() {
     let directory = tempfile::tempdir().unwrap();
-    // Each folder has ten links to the next: 10^12 paths.
-    for level in 0..12 {
+    // Each folder has a thousand links to the next: 10^12 paths.
+    for level in 0..4 {
         let folder = directory.path().join(format!("{level}"));
         fs::create_dir(&folder).unwrap();
-        for link in 0..10 {
+        for link in 0..1_000 {
             symlink(format!("../{}", level + 1), folder.join(format!("{link}"))).unwrap();
         }
     }
-    fs::create_dir(directory.path().join("12")).unwrap();
+    fs::create_dir(directory.path().join("4")).unwrap();
     let failure = select(directory.path(), &[output("0/**", "s3://o/")]).unwrap_err();
     assert!(failure.detail.contains("too many files"), "{failure}");
 }
