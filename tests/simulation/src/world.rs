@@ -405,6 +405,7 @@ impl World {
         } else {
             FAULTS_US
         };
+        let mut drain_us = DRAIN_US;
         while self.oracle.violation.is_none()
             && let Some((key, event)) = self.queue.pop_first()
         {
@@ -419,10 +420,13 @@ impl World {
             {
                 break;
             }
-            if self.now_us >= faults_us + DRAIN_US {
+            if self.now_us >= faults_us + drain_us && self.repair_quarantined_worker() {
+                drain_us += proto::limits::FIRST_QUARANTINE_MS * 1_000;
+            }
+            if self.now_us >= faults_us + drain_us {
                 let detail = format!(
                     "not over {} s after the last fault: {}",
-                    DRAIN_US / 1_000_000,
+                    drain_us / 1_000_000,
                     self.describe()
                 );
                 self.oracle.violated("L2", detail);

@@ -1,5 +1,6 @@
 //! Workers on which every task of some jobs fails, at once or late.
 
+use proto::v1::WorkerState;
 use worker_core::Key;
 
 use super::World;
@@ -81,6 +82,19 @@ impl World {
             exit_code,
             ..Defect::new(scope, run_us)
         });
+    }
+
+    /// Removes the defect of a quarantined worker, and returns whether there was one. A multi-node job that needs all
+    /// workers rightly waits for the end of that quarantine.
+    pub(super) fn repair_quarantined_worker(&mut self) -> bool {
+        let is_quarantined = |defect: &mut Defect| {
+            let DefectScope::Worker { worker, .. } = defect.scope else {
+                return false;
+            };
+            let view = self.oracle.state.worker(&self.workers[worker].name);
+            view.is_some_and(|view| view.state() == WorkerState::Quarantined)
+        };
+        self.defects.extract_if(.., is_quarantined).count() > 0
     }
 
     /// The exit code and run time of an attempt that starts now, if a defect fails it.
