@@ -42,8 +42,17 @@ impl State {
         }
 
         let earlier = sessions_of_failed_builds(job, key.ordinal);
-        if earlier.iter().any(|session| *session != fact.session) {
-            return Some(BuildVerdict::JobAtFault);
+        let has_failed_elsewhere = earlier
+            .iter()
+            .any(|session| !self.sessions.are_of_one_worker(*session, fact.session));
+        if has_failed_elsewhere {
+            let may_still_work =
+                is_retryable && self.awaits_first_build(key.job_id, job, fact.session);
+            return Some(if may_still_work {
+                BuildVerdict::WorkerSuspected
+            } else {
+                BuildVerdict::JobAtFault
+            });
         }
 
         // A wrong package name must fail soon, so it waits only for a worker that has begun with the job.
@@ -71,6 +80,21 @@ impl State {
         blames_job && self.jobs.get(id).is_some_and(|job| job.counts.running == 0)
     }
 
+    /// Whether no task has failed yet, and another worker without a failure is preparing one. A broken build ends much
+    /// sooner than a sound one, so two broken workers would otherwise decide.
+    fn awaits_first_build(&self, job_id: u64, job: &Job, session_id: u64) -> bool {
+        if job.counts.failed > 0 || job.settings.nodes() > 0 {
+            return false;
+        }
+
+        self.sessions.iter().any(|(id, other)| {
+            let streak = job
+                .streaks()
+                .and_then(|streaks| streaks.on(&other.descriptor.worker));
+            *id != session_id && streak.is_none() && other.holds_task_of(job_id)
+        })
+    }
+
     fn fits_another_worker(&self, job: &Job, session_id: u64) -> bool {
         let requirements = &job.settings.requirements;
         self.sessions.iter().any(|(id, other)| {
@@ -81,10 +105,9 @@ impl State {
     }
 
     fn is_leased_to_another_worker(&self, job_id: u64, session_id: u64) -> bool {
-        self.sessions.iter().any(|(id, other)| {
-            let mut leases = other.holds.leases().range((job_id, 0)..=(job_id, u32::MAX));
-            *id != session_id && leases.next().is_some()
-        })
+        self.sessions
+            .iter()
+            .any(|(id, other)| *id != session_id && other.holds_task_of(job_id))
     }
 }
 

@@ -117,6 +117,7 @@ impl Transition<'_> {
             .descriptor
             .worker
             .clone();
+        let drains_retries = has_drained_retries(self.state, key, lease.session);
         let job = self.state.attempt_job_mut(key);
         if job.ended() && job.streaks().is_none() {
             return;
@@ -129,7 +130,7 @@ impl Transition<'_> {
                     run_ms,
                     time_ms: now_ms,
                     is_on_paused_worker: job.settings.requirements.is_paused_on(&worker),
-                    drains_retries: has_drained_retries(job, key.ordinal, lease.session),
+                    drains_retries,
                 };
                 note_failure(job.streaks_mut(), &worker, lease, &failure)
             }
@@ -255,17 +256,18 @@ fn note_success(streaks: &mut Streaks, worker: &str, lease: &Lease, now_ms: u64)
     changes_suspects && streaks.review_ms.is_some()
 }
 
-/// Whether a task waits for its last retry, and has failed only on this session.
-fn has_drained_retries(job: &Job, ordinal: u32, session: u64) -> bool {
-    if !job.is_on_last_retry(ordinal) {
+/// Whether a task waits for its last retry, and has failed only on this session's worker.
+fn has_drained_retries(state: &State, key: &AttemptKey, session: u64) -> bool {
+    let job = state.jobs.get(key.job_id).expect("an attempt is of a job");
+    if !job.is_on_last_retry(key.ordinal) {
         return false;
     }
 
-    let attempts = job.facts(ordinal);
+    let attempts = job.facts(key.ordinal);
     let mut failures = attempts
         .iter()
         .filter(|attempt| job.may_blame_worker(attempt));
-    failures.all(|attempt| attempt.session == session)
+    failures.all(|attempt| state.sessions.are_of_one_worker(attempt.session, session))
 }
 
 /// A job's settings with the pauses that its streaks call for; `None` if it has them already.

@@ -1,6 +1,8 @@
 //! Placement of tasks that have failed. On a quiet grid the usual order picks the same worker every time, so one
 //! broken worker would use up a task's attempts, and no success elsewhere would give evidence for a quarantine.
 
+use proto::v1::Cause;
+
 use super::{
     Planner,
     grants::{Allotment, GrantKind},
@@ -41,9 +43,14 @@ impl<'s> Planner<'s> {
     /// The positions of the workers on which a task has failed, the oldest failure first.
     pub(super) fn failed_workers(&self, job: &Job, ordinal: u32) -> Vec<usize> {
         let sessions = &self.state.sessions;
+        // A live worker reports an attempt as lost when its own machine has failed it.
+        let was_given_up = |attempt: &EndedAttempt| {
+            attempt.cause == Cause::WorkerLost && sessions.get(&attempt.session).is_some()
+        };
+
         job.facts(ordinal)
             .into_iter()
-            .filter(|attempt| is_reason_to_move(self.state, job, attempt))
+            .filter(|attempt| is_reason_to_move(self.state, job, attempt) || was_given_up(attempt))
             .filter_map(|attempt| sessions.id_of(sessions.worker_name(attempt.session)?))
             .filter_map(|session| self.position_of(session))
             .collect()

@@ -159,6 +159,12 @@ impl Session {
         self.descriptor.capacity.less(self.holds.used())
     }
 
+    /// Whether the session has a lease of this job.
+    pub fn holds_task_of(&self, job_id: u64) -> bool {
+        let mut tasks = self.holds.leases().range((job_id, 0)..=(job_id, u32::MAX));
+        tasks.next().is_some()
+    }
+
     /// Whether the worker has restarted with less capacity than its leases still take.
     pub fn is_over_capacity(&self) -> bool {
         !self.holds.used().fits(&self.descriptor.capacity)

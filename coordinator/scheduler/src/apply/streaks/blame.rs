@@ -4,7 +4,6 @@ use crate::{
     State,
     job::{Job, Streak, Streaks},
     limits,
-    resources::session::Session,
 };
 
 impl State {
@@ -42,7 +41,7 @@ impl State {
 
             let could_hold =
                 session.accepts() && requirements.shape_on(&session.descriptor).is_some();
-            if holds_task(session, id)
+            if session.holds_task_of(id)
                 || (could_hold && self.has_recent_success(streaks, *session_id))
             {
                 working += 1;
@@ -69,12 +68,4 @@ impl State {
             .find(|success| success.session == session);
         latest.is_some_and(|success| self.time_ms < success.time_ms + limits::LONGEST_PAUSE_MS)
     }
-}
-
-fn holds_task(session: &Session, job_id: u64) -> bool {
-    let mut tasks = session
-        .holds
-        .leases()
-        .range((job_id, 0)..=(job_id, u32::MAX));
-    tasks.next().is_some()
 }

@@ -93,6 +93,11 @@ impl Sessions {
         self.worker_names.get(position)
     }
 
+    /// Whether two sessions are the same, or those of one worker before and after a reboot.
+    pub fn are_of_one_worker(&self, one: u64, other: u64) -> bool {
+        self.worker_name(one) == self.worker_name(other)
+    }
+
     /// The worker's name for each id from 1 on. A skipped id has an empty name.
     pub fn worker_names(&self) -> impl DoubleEndedIterator<Item = &Arc<str>> {
         self.worker_names.iter()
