@@ -99,7 +99,7 @@ impl Lookups {
         let mut under_way = self.0.lock().expect("a panic ends the process");
         under_way.retain(|_, lookup| !lookup.ends_within(Duration::ZERO));
 
-        // A lookup goes on waiting for a share that the operator has detached and mounted anew.
+        // A lookup goes on waiting for a share that the operator has detached and mounted again.
         let hung_on = under_way.get(path).and_then(|lookup| lookup.hung_on.get());
         if hung_on.is_some_and(|mounts| *mounts != mounts_above(path)) {
             under_way.remove(path);
