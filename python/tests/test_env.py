@@ -185,7 +185,7 @@ def test_editable_installs_are_sent_as_code(client: millgrid.DevClient, caches: 
     assert ended.returncode == 0, ended.stderr
     first, second, read, version, file = ended.stdout.split()
     assert (first, second, read, version) == ("alpha-of-tests", "beta-of-tests", "data", "2.5")
-    assert file.endswith("/work/env/beta/__init__.py"), "of the task, and not of this machine"
+    assert file.endswith("/work/millgrid_env/beta/__init__.py"), "of the task, and not of this machine"
 
 
 def test_what_is_excluded_must_be_there_and_not_be_needed() -> None:
