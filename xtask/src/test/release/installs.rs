@@ -1,6 +1,12 @@
-//! Installs Millgrid into an empty directory as `docs/install.md` describes, and follows the tutorial without Rust.
+//! Installs Millgrid into an empty directory as `docs/install.md` describes, and follows the manual without Rust.
 
-use std::{env, ffi::OsString, fs, path::Path};
+use std::{
+    env,
+    ffi::{OsStr, OsString},
+    fs,
+    path::Path,
+    process::Command,
+};
 
 use anyhow::Context;
 
@@ -43,7 +49,9 @@ pub fn wheels(context: &StepContext) -> anyhow::Result<Tally> {
     let prefix = tempfile::tempdir_in(logs)?;
     let path = prepare(context, prefix.path())?;
     tools::script(&dist, PIP_INSTALL, &[path.as_ref()], interrupt)?;
-    follow_tutorial(context, "release-wheels", prefix.path(), path)
+
+    let tutorial = follow_tutorial(context, "release-wheels", prefix.path(), &path)?;
+    Ok(tutorial + follow_inference_recipe(context, &path)?)
 }
 
 /// Runs the page's `cargo install` on this repository's last commit. Unlike xtask, it resolves each package's features
@@ -71,7 +79,7 @@ pub fn git(context: &StepContext) -> anyhow::Result<Tally> {
         install.env_remove("MILLGRID_COMMIT"),
         "install-build",
     )?;
-    follow_tutorial(context, "release-git", prefix.path(), path)
+    follow_tutorial(context, "release-git", prefix.path(), &path)
 }
 
 /// Makes `prefix` a Python environment, and returns a PATH that has its programs and no Rust.
@@ -88,7 +96,7 @@ fn follow_tutorial(
     context: &StepContext,
     name: &str,
     prefix: &Path,
-    path: OsString,
+    path: &OsStr,
 ) -> anyhow::Result<Tally> {
     // An end-to-end test runs the programs in its own directory.
     let built = context.build()?.test("tests/e2e", "grid")?;
@@ -105,4 +113,18 @@ fn follow_tutorial(
         ..*context
     }
     .tests(name, &mut tutorial, libtest::read)
+}
+
+fn follow_inference_recipe(context: &StepContext, path: &OsStr) -> anyhow::Result<Tally> {
+    // The target directory may be inside the repository, whose rules would then decide what is shipped.
+    let directory = tempfile::tempdir()?;
+
+    let mut recipe = Command::new("sh");
+    recipe
+        .args(["-c", include_str!("inference.sh"), "sh"])
+        .arg(&context.workspace.root)
+        .current_dir(&directory)
+        .env("PATH", path)
+        .env_remove("LD_LIBRARY_PATH");
+    context.check("release-wheels-inference", &mut recipe)
 }
