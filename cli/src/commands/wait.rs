@@ -446,11 +446,7 @@ fn first_cause(job: &Job, state: &str) -> Option<String> {
         return None;
     }
 
-    if signal == 0 {
-        Some(word)
-    } else {
-        Some(format!("{word} {signal}"))
-    }
+    Some(view::details::cause(cause, None, signal))
 }
 
 /// The detail of the first group of failures, or else the job's reason; `None` if both are empty.

@@ -200,7 +200,8 @@ pub fn failure(group: &FailureGroup) -> String {
 
 /// `exit_code 3`, `signal 9`, `time_limit`.
 pub fn cause(cause: Cause, exit_code: Option<i32>, signal: i32) -> String {
-    let number = exit_code.or((cause == Cause::Signal).then_some(signal));
+    let has_signal = cause == Cause::Signal && signal != 0;
+    let number = exit_code.or(has_signal.then_some(signal));
     cause
         .word()
         .into_iter()

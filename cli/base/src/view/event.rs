@@ -134,9 +134,10 @@ impl Row for Event {
         ("EVENT", |event| event.event.clone()),
         ("WORKER", |event| or_dash(event.worker.as_ref())),
         ("DETAIL", |event| {
+            let is_signal = event.cause == v1::Cause::Signal.word();
             let number = event
                 .exit_code
-                .or(event.signal)
+                .or(event.signal.filter(|_| is_signal))
                 .map(|number| number.to_string());
             let words = [event.cause.clone(), number, event.detail.clone()]
                 .into_iter()

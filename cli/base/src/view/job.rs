@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{
     Column, Row, budget,
     cost::{self, amount, money},
-    or_dash,
+    details, or_dash,
     out_of_date::OutOfDate,
     pairs,
     progress::Progress,
@@ -376,10 +376,8 @@ fn add_progress(facts: &mut Vec<Fact>, job: &v1::Job, view: &Job) {
 
 /// Adds the cause of an end without success, evictions, and the grid's reason for the job's state.
 fn add_setbacks(facts: &mut Vec<Fact>, job: &v1::Job, view: &Job) {
-    if let Some(cause) = &view.cause
-        && job.state() != v1::JobState::Succeeded
-    {
-        facts.push(("cause", describe_cause(cause, job)));
+    if view.cause.is_some() && job.state() != v1::JobState::Succeeded {
+        facts.push(("cause", describe_cause(job)));
     }
 
     if view.evictions > 0 {
@@ -394,14 +392,8 @@ fn add_setbacks(facts: &mut Vec<Fact>, job: &v1::Job, view: &Job) {
 }
 
 /// A cause with the job's exit code, signal and failed node, as far as it has them.
-fn describe_cause(cause: &str, job: &v1::Job) -> String {
-    let mut words = cause.to_owned();
-    if let Some(code) = job.exit_code {
-        words += &format!(" {code}");
-    }
-    if job.signal != 0 {
-        words += &format!(" {}", job.signal);
-    }
+fn describe_cause(job: &v1::Job) -> String {
+    let mut words = details::cause(job.cause(), job.exit_code, job.signal);
     if let Some(node) = job.failed_node {
         words += &format!(" on node {node}");
     }

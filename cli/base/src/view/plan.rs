@@ -99,7 +99,7 @@ impl Plan {
                 self.tasks_startable_now
             ),
             format!(
-                "  workers: {} in all, one {noun} fits {} of them, {} have room now",
+                "  workers: {} in all, {} suitable for one {noun}, {} with room now",
                 self.workers, self.workers_that_fit, self.workers_free_now
             ),
         ];

@@ -527,10 +527,10 @@ impl Resources {
 
 impl RetryRule {
     fn words(&self) -> String {
-        let codes: Vec<String> = self.exit_codes.iter().map(u32::to_string).collect();
+        let codes = code_ranges(&self.exit_codes);
         let mut words = self.cause.clone().unwrap_or_else(|| "-".to_owned());
         if !codes.is_empty() {
-            words = format!("{words} {}", codes.join(" "));
+            words = format!("{words} {codes}");
         }
         if let Some(factor) = self.memory_factor {
             let most = self
@@ -545,10 +545,22 @@ impl RetryRule {
 
 impl Dependency {
     fn words(&self) -> String {
-        let codes: Vec<String> = self.exit_codes.iter().map(u32::to_string).collect();
+        let codes = code_ranges(&self.exit_codes);
         let condition = self.condition.as_deref().unwrap_or("-");
-        format!("{} {condition} {}", self.job_id, codes.join(" "))
+        format!("{} {condition} {codes}", self.job_id)
             .trim_end()
             .to_owned()
     }
+}
+
+/// Exit codes, with three or more in a row as a range: `1-74 76 77`.
+pub(super) fn code_ranges(codes: &[u32]) -> String {
+    let mut words = Vec::new();
+    for run in codes.chunk_by(|code, next| next.checked_sub(*code) == Some(1)) {
+        match run {
+            [first, _, .., last] => words.push(format!("{first}-{last}")),
+            _ => words.extend(run.iter().map(u32::to_string)),
+        }
+    }
+    words.join(" ")
 }

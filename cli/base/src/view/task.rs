@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::{
-    Column, Row, or_dash,
+    Column, Row, details, or_dash,
     provenance::Provenance,
     rows, text,
     times::{Moment, age, local, moment},
@@ -205,11 +205,6 @@ pub fn screen(task: &v1::Task) -> Vec<String> {
             lines.push(format!("  {name:<9} {value}"));
         }
     };
-    let signal = if task.signal == 0 {
-        String::new()
-    } else {
-        format!(" {}", task.signal)
-    };
     line("row", rows::words(&task.row));
     line("attempt", view.attempt.map(|attempt| attempt.to_string()));
     line(
@@ -218,7 +213,7 @@ pub fn screen(task: &v1::Task) -> Vec<String> {
     );
     line(
         "cause",
-        view.cause.as_ref().map(|cause| format!("{cause}{signal}")),
+        text(&details::cause(task.cause(), None, task.signal)),
     );
     line("exit code", view.exit_code.map(|code| code.to_string()));
     line("detail", text(&task.detail));

@@ -372,3 +372,25 @@ fn a_member_that_is_away_has_nulls() {
         ),
     );
 }
+
+#[test]
+fn consecutive_exit_codes_are_shown_as_a_range() {
+    assert_eq!(spec::code_ranges(&[1, 2, 3, 75, 76, 9]), "1-3 75 76 9");
+}
+
+#[test]
+fn a_signal_is_shown_only_if_it_is_the_cause() {
+    for (cause, line) in [
+        (Cause::Signal, "  cause     signal 9"),
+        (Cause::OutOfMemory, "  cause     out_of_memory"),
+    ] {
+        let killed = Task {
+            cause: cause.into(),
+            signal: 9,
+            ..Task::default()
+        };
+        let screen = task::screen(&killed);
+
+        assert!(screen.iter().any(|shown| shown == line), "{screen:?}");
+    }
+}

@@ -56,7 +56,7 @@ impl State {
                     format!("; {reason}")
                 };
                 format!(
-                    "job {id} failed: {} of {total} tasks did, {}{more}",
+                    "job {id} failed in {} of {total} tasks: {}{more}",
                     counts.failed,
                     kinds.join("; ")
                 )
@@ -193,8 +193,9 @@ fn because(reasons: &[Reason]) -> String {
     match reasons {
         [] => String::new(),
         [one] => format!(": {}", reason_text(one)),
+        [first, _] => format!(": {}, and for 1 more reason", reason_text(first)),
         [first, rest @ ..] => format!(
-            ": {}, and for {} more reason(s)",
+            ": {}, and for {} more reasons",
             reason_text(first),
             rest.len()
         ),
