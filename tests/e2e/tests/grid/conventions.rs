@@ -22,6 +22,7 @@ wait 1
 cancel $HELD
 retry $FAILED
 fetch 1 --to results-$N
+table 1
 job hold $HELD
 job release $HELD
 job set $HELD --time 1h
