@@ -25,7 +25,7 @@ pub const TEST: Estimate = Estimate {
     largest_dependency: "aws_sdk_ec2",
     dependencies: 13,
     members: 10,
-    run: 31,
+    run: 21,
 };
 /// `cargo xtask test --quick`.
 pub const QUICK: Estimate = Estimate {
