@@ -262,7 +262,7 @@ class Job:
         why = one_line(info.cause or info.reason or info.state)
         if info.cause == "exit_code":
             why = f"exit code {info.exit_code}"
-        elif job.signal:
+        elif info.cause == "signal" and job.signal:
             why = f"{why} {job.signal}"
         detail = next((one.detail for one in info.failures if one.detail), "")
         count = f", {info.tasks.failed} of {info.task_count} tasks" if info.task_count > 1 and info.tasks.failed else ""
