@@ -23,7 +23,7 @@ use std::{
 
 use bytes::Bytes;
 use proto::internal::{DefinitionId, command::Command};
-use proto::v1::{AttemptKey, Cause, JobState};
+use proto::v1::{AttemptKey, Cause, Job, JobState};
 use scheduler::{Archive, Detail, End, Event, Feature, Instruction, State};
 use worker_core::Key;
 
@@ -88,6 +88,8 @@ pub(crate) struct Oracle {
     staged: BTreeSet<Key>,
     /// The job of each slot that has had a run, by the job's name.
     pub(crate) slots: BTreeMap<String, u64>,
+    /// The jobs that tasks have submitted, by name. A short one may be in the history before a scenario looks for it.
+    pub(crate) children: BTreeMap<String, u64>,
     newest_job: u64,
     /// The log time of each grant.
     pub(crate) granted_ms: BTreeMap<Key, u64>,
@@ -132,6 +134,7 @@ impl Oracle {
             starts: starts::Starts::default(),
             staged: BTreeSet::new(),
             slots: BTreeMap::new(),
+            children: BTreeMap::new(),
             newest_job: 0,
             granted_ms: BTreeMap::new(),
             stopping: BTreeSet::new(),
@@ -370,7 +373,8 @@ impl Oracle {
         self.note_grants_and_exits(&accepted, &applied.events, figures);
         self.check_gangs(&applied.events, figures);
         self.check_evictions(&entry, &applied.events, figures);
-        self.check_slots(now_us, &entry, &applied.events, figures);
+        let new_jobs = self.note_new_jobs(&applied.events);
+        self.check_slots(now_us, &entry, &new_jobs, figures);
         if let Some(before) = before {
             self.check_spending(&before, &accepted, &applied.events, figures);
         }
@@ -394,6 +398,28 @@ impl Oracle {
             _ => None,
         });
         granted.collect()
+    }
+
+    /// Returns the jobs that an entry has created.
+    fn note_new_jobs(&mut self, events: &[Event]) -> Vec<Job> {
+        let known_until = self.newest_job;
+
+        let mut new_jobs = Vec::new();
+        for event in events {
+            if let Event::JobChanged { job } = *event
+                && job > known_until
+            {
+                self.newest_job = self.newest_job.max(job);
+                new_jobs.extend(self.state.job(job));
+            }
+        }
+
+        for job in &new_jobs {
+            if job.labels.contains_key(PARENT_LABEL) {
+                self.children.insert(job.name.clone(), job.id);
+            }
+        }
+        new_jobs
     }
 
     fn check_spending(

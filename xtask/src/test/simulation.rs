@@ -144,6 +144,9 @@ pub(super) fn run(context: &StepContext) -> anyhow::Result<Tally> {
     tally += check(context, "a later seed", |simulator| {
         holds(simulator, &["--seed", "118"])
     });
+    tally += check(context, "a driver whose child is archived", |simulator| {
+        holds(simulator, &["--scenario", "shared-grid", "--seed", "33"])
+    });
     tally += side_by_side(
         SIMULATORS.here(),
         SCENARIOS.into_iter(),

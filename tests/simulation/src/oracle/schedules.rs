@@ -1,8 +1,7 @@
 //! The invariants of schedules and delayed starts: a slot has one run at most (S1), and nothing begins before its time (S2).
 
 use proto::internal::{Entry, command::Command};
-use proto::v1::RunTrigger;
-use scheduler::Event;
+use proto::v1::{Job, RunTrigger};
 
 use super::Oracle;
 use crate::{features::SLOT_PREFIX, figures::Figures, member::wall};
@@ -16,7 +15,7 @@ impl Oracle {
         &mut self,
         now_us: u64,
         entry: &Entry,
-        events: &[Event],
+        new_jobs: &[Job],
         figures: &mut Figures,
     ) {
         for command in entry
@@ -41,22 +40,15 @@ impl Oracle {
                 );
             }
         }
-        let newest = self.newest_job;
-        for event in events {
-            let Event::JobChanged { job } = *event else {
+
+        for Job { id, name, .. } in new_jobs {
+            if !name.starts_with(SLOT_PREFIX) {
                 continue;
-            };
-            self.newest_job = self.newest_job.max(job);
-            let name = (job > newest)
-                .then(|| self.state.job(job))
-                .flatten()
-                .map(|job| job.name);
-            let Some(name) = name.filter(|name| name.starts_with(SLOT_PREFIX)) else {
-                continue;
-            };
+            }
+
             figures.slots += 1;
-            if let Some(first) = self.slots.insert(name.clone(), job) {
-                self.violated("S1", format!("the {name} has the jobs {first} and {job}"));
+            if let Some(first) = self.slots.insert(name.clone(), *id) {
+                self.violated("S1", format!("the {name} has the jobs {first} and {id}"));
             }
         }
     }

@@ -6,7 +6,6 @@ use proto::{
     internal::{CallRequest, TaskCall, call_request::Request},
     v1::{JobSpec, RequeueJobRequest, SubmitJobRequest},
 };
-use scheduler::State;
 use worker_core::Key;
 
 use super::{ENDLESS_SECONDS, PAID, SECOND_US, array, task};
@@ -21,9 +20,6 @@ const MAX_CHILDREN: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Drivers {
-    /// All jobs by name, since a driver's child may move to the history once it has ended.
-    jobs: BTreeMap<String, u64>,
-    newest_job: u64,
     /// By job: the number of a spender's submits.
     submits: BTreeMap<u64, u32>,
 }
@@ -38,13 +34,11 @@ struct Submitter {
 impl Drivers {
     /// Lets each running driver or spender act, and now and then requeues one that has submitted a job.
     pub(super) fn step(&mut self, world: &mut World) {
-        self.note_new_jobs(&world.oracle.state);
-
         for submitter in submitters(world) {
             let has_children = if submitter.is_spender {
                 self.spend(world, &submitter)
             } else {
-                self.drive(world, &submitter)
+                drive(world, &submitter)
             };
 
             if has_children && submitter.key.attempt < 3 && world.random.chance(60) {
@@ -56,40 +50,6 @@ impl Drivers {
                 world.send(None, Request::RequeueJob(requeue));
             }
         }
-    }
-
-    fn note_new_jobs(&mut self, state: &State) {
-        loop {
-            let id = self.newest_job + 1;
-            if let Some(job) = state.job(id) {
-                self.jobs.insert(job.name, id);
-            } else if state.gone(id).is_none() && !state.was_removed(id) {
-                return;
-            }
-            self.newest_job = id;
-        }
-    }
-
-    /// Submits the child that all attempts of a driver share, or exits once that has ended. Returns whether it waits.
-    fn drive(&self, world: &mut World, driver: &Submitter) -> bool {
-        let name = format!("child of {}", driver.key.job);
-
-        let Some(child) = self.jobs.get(&name) else {
-            // With a limit beyond its driver's, the job is never backfilled.
-            let spec = JobSpec {
-                time_limit: Some(prost_duration(7_200_000)),
-                ..task(&name, "default", 1_000, 2)
-            };
-            submit(world, driver, spec);
-            return false;
-        };
-
-        let has_ended = world.oracle.state.job_has_ended(*child);
-        if has_ended {
-            world.figures.nested += 1;
-            world.process_ends(driver.worker, driver.key, false);
-        }
-        !has_ended
     }
 
     /// Submits a job about every third second. Returns whether the spender has submitted any.
@@ -116,6 +76,28 @@ impl Drivers {
         submit(world, spender, spec);
         true
     }
+}
+
+/// Submits the child that all attempts of a driver share, or exits once that has ended. Returns whether it waits.
+fn drive(world: &mut World, driver: &Submitter) -> bool {
+    let name = format!("child of {}", driver.key.job);
+
+    let Some(&child) = world.oracle.children.get(&name) else {
+        // With a limit beyond its driver's, the job is never backfilled.
+        let spec = JobSpec {
+            time_limit: Some(prost_duration(7_200_000)),
+            ..task(&name, "default", 1_000, 2)
+        };
+        submit(world, driver, spec);
+        return false;
+    };
+
+    let has_ended = world.oracle.state.job_has_ended(child);
+    if has_ended {
+        world.figures.nested += 1;
+        world.process_ends(driver.worker, driver.key, false);
+    }
+    !has_ended
 }
 
 /// A spender that costs next to nothing itself.
