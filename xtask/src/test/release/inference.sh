@@ -17,6 +17,12 @@ has_each_page_once() {
     cut -d '"' -f 4 all.jsonl | sort | diff pages -
 }
 
+has_reused_some_tasks() {
+    millgrid show last -o json | python -c 'import json, sys
+job = json.load(sys.stdin)
+assert 0 < job["reused"]["tasks"] < job["task_count"], job'
+}
+
 # The workers' uv may download no Python here, and doesn't use one in a virtual environment.
 mkdir base
 ln -s "$(realpath "$(command -v python)")" base/python3
@@ -37,3 +43,4 @@ has_each_page_once
 echo '# A new page' > docs/new.md
 run_block 2
 has_each_page_once
+has_reused_some_tasks
