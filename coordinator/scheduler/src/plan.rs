@@ -266,6 +266,11 @@ impl<'s> Planner<'s> {
         self.take_up_reservations();
         self.allow_evictions(cursor.search_from_ms);
 
+        // A job may then reserve or evict for the machines that it lacks, even if nothing else has happened.
+        if !heard.is_empty() {
+            self.wake_at(self.state.next_end_of_shortage_ms());
+        }
+
         let stopped_at = self.serve_queues(cursor);
         let finished = stopped_at.is_none();
         let mut next_cursor = stopped_at.unwrap_or_default();

@@ -93,6 +93,18 @@ impl Orders {
             .is_some_and(|order| order.starts && matches!(order.stage, OrderState::Asked { .. }))
     }
 
+    /// Whether a throttled machine belongs to a launch of which another machine was not throttled. Without a back-off, each
+    /// try would use up the provider's allowance for a part of the launch, and the next would be partial again.
+    fn is_launch_partial(&self, look: &PoolEvaluation, machine: &MachineView) -> bool {
+        let is_throttled = |other: &MachineView| {
+            let order = self.by_machine.get(&other.name);
+            order.is_some_and(|order| matches!(order.stage, OrderState::Spent { .. }))
+        };
+
+        let mut members = look.kept().filter(|other| other.launch == machine.launch);
+        machine.launch.is_some() && !members.all(is_throttled)
+    }
+
     /// Orders the starts and stops that the replicated state requires for a pool's machines.
     pub fn carry_out(
         &mut self,
@@ -285,7 +297,7 @@ impl Orders {
             }
             Some(OrderState::Failed { again_ms }) if context.now_ms() < *again_ms => {}
             Some(OrderState::Spent { retire_ms }) if context.now_ms() < *retire_ms => {}
-            Some(OrderState::Spent { .. }) if machine.launch.is_some() => {
+            Some(OrderState::Spent { .. }) if self.is_launch_partial(look, machine) => {
                 abandon(context, needs, look, machine, THROTTLED_START);
             }
             Some(OrderState::Spent { .. }) => retire(context, name, THROTTLED_START),

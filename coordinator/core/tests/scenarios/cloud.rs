@@ -25,6 +25,8 @@ pub struct Cloud {
     pub duds: BTreeMap<String, usize>,
     /// The most CPUs of all instances together.
     pub quota_cpus: u64,
+    /// The most machines that are started in one step. A call that asks for more is throttled, as on EC2.
+    pub max_starts: usize,
     /// The run time of every task.
     pub run_ms: u64,
     pub instances: Vec<Instance>,
@@ -89,6 +91,7 @@ impl Cloud {
             capacity,
             duds,
             quota_cpus: u64::MAX,
+            max_starts: usize::MAX,
             run_ms: 100_000,
             instances,
             starts,
@@ -204,9 +207,16 @@ impl Cloud {
 
     fn step(&mut self) {
         self.harness.pass(STEP_MS);
+        let mut starts_left = self.max_starts;
         for call in std::mem::take(&mut self.harness.fleet) {
             if call[0].task == FleetTask::Start {
                 self.starts.push((call[0].zone.clone(), call.len()));
+                if call.len() > starts_left {
+                    let refusals = call.into_iter().map(throttled).collect();
+                    self.harness.step(Input::Fleet(refusals));
+                    continue;
+                }
+                starts_left -= call.len();
             }
             let is_lost = self.loses_resizes && matches!(call[0].task, FleetTask::Resize(_));
             let done = call
@@ -421,6 +431,15 @@ pub fn pool(max: u32) -> PoolSettings {
         max: Some(max),
         machine: Some(MACHINE),
         ..PoolSettings::default()
+    }
+}
+
+fn throttled(order: FleetOrder) -> FleetDone {
+    FleetDone {
+        order,
+        result: Err("RequestLimitExceeded".to_owned()),
+        hint: Some(FleetHint::Rename),
+        zones: Vec::new(),
     }
 }
 

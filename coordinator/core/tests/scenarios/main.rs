@@ -35,6 +35,7 @@ mod pool_fallback;
 mod pool_launches;
 mod pool_prices;
 mod pool_resizes;
+mod pool_throttling;
 mod pools;
 mod results;
 mod retries;

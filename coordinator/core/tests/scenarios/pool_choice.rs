@@ -20,7 +20,7 @@ const SIZES: [(&str, u64, u32, u64); 4] = [
     ("gpu", 4, 1, 300),
 ];
 
-fn limit(max_cpus: u32) -> PoolSettings {
+pub fn limit(max_cpus: u32) -> PoolSettings {
     let shared_limit = Some(SharedLimit {
         name: "all".to_owned(),
         max_cpus: Some(max_cpus),
@@ -385,7 +385,7 @@ fn a_job_that_waits_for_the_whole_limit_lets_short_jobs_pass_and_then_starts() {
     assert!(waited_ms < cloud.run_ms + BOOT_MS + 30_000, "{waited_ms}");
 }
 
-fn set_max(cloud: &mut Cloud, pool: &str, max: u32) {
+pub fn set_max(cloud: &mut Cloud, pool: &str, max: u32) {
     let settings = PoolSettings {
         max: Some(max),
         ..PoolSettings::default()
@@ -393,7 +393,7 @@ fn set_max(cloud: &mut Cloud, pool: &str, max: u32) {
     set(&mut cloud.harness, pool, settings);
 }
 
-fn create_queue(cloud: &mut Cloud, name: &str, settings: QueueSettings) {
+pub fn create_queue(cloud: &mut Cloud, name: &str, settings: QueueSettings) {
     let create = CreateQueueRequest {
         name: name.to_owned(),
         settings: Some(settings),

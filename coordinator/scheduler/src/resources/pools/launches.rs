@@ -10,8 +10,17 @@ use crate::{
 
 /// No machine makes way for one of a group whose start has failed within this time, since a quota would refuse it again.
 const DISTRUST_MS: u64 = 3_600_000;
-/// The end of the reason for giving up a throttled start, which says nothing about the next one.
+/// The end of the reason for giving up a throttled start.
 pub const THROTTLED_START: &str = "its start was throttled";
+
+/// The log time until which a failed start counts against its group. A throttled one does only while its back-off lasts.
+fn distrusted_until_ms(shortage: &Shortage) -> u64 {
+    if shortage.reason.ends_with(THROTTLED_START) {
+        shortage.until_ms
+    } else {
+        shortage.until_ms + DISTRUST_MS
+    }
+}
 
 impl Machine {
     /// Whether the machine's worker has yet to join.
@@ -57,8 +66,7 @@ impl Pool {
         self.shortages.iter().any(|shortage| {
             *shortage.group == *group.name
                 && shortage.count <= count
-                && now_ms < shortage.until_ms + DISTRUST_MS
-                && !shortage.reason.ends_with(THROTTLED_START)
+                && now_ms < distrusted_until_ms(shortage)
                 && !is_disproved(shortage)
         })
     }
@@ -152,6 +160,15 @@ impl State {
             ))
         });
         launched.max().map(|(_, _, pool, zone)| (pool, zone))
+    }
+
+    /// The next log time at which a failed start stops counting against its zone or group.
+    pub(crate) fn next_end_of_shortage_ms(&self) -> Option<u64> {
+        let shortages = self.pools.values().flat_map(|pool| &pool.shortages);
+        shortages
+            .flat_map(|shortage| [shortage.until_ms, distrusted_until_ms(shortage)])
+            .filter(|end_ms| *end_ms > self.time_ms)
+            .min()
     }
 
     /// A pool's last failed launch in each group and zone.
