@@ -93,18 +93,6 @@ impl Orders {
             .is_some_and(|order| order.starts && matches!(order.stage, OrderState::Asked { .. }))
     }
 
-    /// Whether a throttled machine belongs to a launch of which another machine was not throttled. Without a back-off, each
-    /// try would use up the provider's allowance for a part of the launch, and the next would be partial again.
-    fn is_launch_partial(&self, look: &PoolEvaluation, machine: &MachineView) -> bool {
-        let is_throttled = |other: &MachineView| {
-            let order = self.by_machine.get(&other.name);
-            order.is_some_and(|order| matches!(order.stage, OrderState::Spent { .. }))
-        };
-
-        let mut members = look.kept().filter(|other| other.launch == machine.launch);
-        machine.launch.is_some() && !members.all(is_throttled)
-    }
-
     /// Orders the starts and stops that the replicated state requires for a pool's machines.
     pub fn carry_out(
         &mut self,
@@ -297,8 +285,8 @@ impl Orders {
             }
             Some(OrderState::Failed { again_ms }) if context.now_ms() < *again_ms => {}
             Some(OrderState::Spent { retire_ms }) if context.now_ms() < *retire_ms => {}
-            Some(OrderState::Spent { .. }) if self.is_launch_partial(look, machine) => {
-                abandon(context, needs, look, machine, THROTTLED_START);
+            Some(OrderState::Spent { .. }) if machine.launch.is_some() => {
+                self.review_throttled_launch(context, needs, look, machine);
             }
             Some(OrderState::Spent { .. }) => retire(context, name, THROTTLED_START),
             // The fleet has named the machine's worker, so the start is under way.
@@ -306,6 +294,35 @@ impl Orders {
             Some(OrderState::Failed { .. }) | None => return true,
         }
         false
+    }
+
+    /// Decides about the launch of a throttled machine. Its machines go together, or the rest would become a launch of their own.
+    fn review_throttled_launch(
+        &self,
+        context: &mut Context,
+        needs: &mut Needs,
+        look: &PoolEvaluation,
+        machine: &MachineView,
+    ) {
+        let now_ms = context.now_ms();
+        let stage_of = |member: &MachineView| Some(&self.by_machine.get(&member.name)?.stage);
+        let has_started = |member: &MachineView| {
+            member.joined
+                || member.worker.is_some()
+                || matches!(stage_of(member), Some(OrderState::Done(_)))
+        };
+        let is_due = |member: &MachineView| match stage_of(member) {
+            Some(OrderState::Spent { retire_ms }) => *retire_ms <= now_ms,
+            _ => false,
+        };
+
+        let members = || look.kept().filter(|other| other.launch == machine.launch);
+        if members().any(has_started) {
+            // Without a back-off, each try would spend the provider's allowance on a part of the launch.
+            abandon(context, needs, look, machine, THROTTLED_START);
+        } else if members().all(is_due) {
+            retire(context, &machine.name, THROTTLED_START);
+        }
     }
 
     /// Handles the results of one call of the fleet.

@@ -27,6 +27,8 @@ pub struct Cloud {
     pub quota_cpus: u64,
     /// The most machines that are started in one step. A call that asks for more is throttled, as on EC2.
     pub max_starts: usize,
+    /// The most calls that the fleet answers in one step. The others wait.
+    pub max_calls: usize,
     /// The run time of every task.
     pub run_ms: u64,
     pub instances: Vec<Instance>,
@@ -92,6 +94,7 @@ impl Cloud {
             duds,
             quota_cpus: u64::MAX,
             max_starts: usize::MAX,
+            max_calls: usize::MAX,
             run_ms: 100_000,
             instances,
             starts,
@@ -207,8 +210,11 @@ impl Cloud {
 
     fn step(&mut self) {
         self.harness.pass(STEP_MS);
+
+        let answered = self.harness.fleet.len().min(self.max_calls);
+        let calls = Vec::from_iter(self.harness.fleet.drain(..answered));
         let mut starts_left = self.max_starts;
-        for call in std::mem::take(&mut self.harness.fleet) {
+        for call in calls {
             if call[0].task == FleetTask::Start {
                 self.starts.push((call[0].zone.clone(), call.len()));
                 if call.len() > starts_left {

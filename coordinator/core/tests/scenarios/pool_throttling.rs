@@ -91,6 +91,28 @@ fn a_launch_that_is_throttled_whole_is_repeated_in_its_zone_without_a_back_off()
 }
 
 #[test]
+fn a_throttled_launch_stays_whole_although_its_answers_come_one_by_one() {
+    // The answers for the larger job take longer than the pause after the first.
+    for count in [4, 16] {
+        let mut cloud = Cloud::new(&[("a", 99)], 1, pool(99));
+        cloud.max_starts = 0;
+        cloud.max_calls = 1;
+        cloud.submit(nodes(count, 1));
+
+        for _ in 0..200 {
+            cloud.pass(500);
+
+            let machines = cloud.harness.core.state().machines("cpu");
+            let kept = Vec::from_iter(machines.iter().filter(|machine| !machine.retired));
+            assert!(kept.iter().all(|one| one.launch == kept[0].launch));
+            assert!([0, count as usize].contains(&kept.len()), "{kept:?}");
+            assert!(!backs_off(&cloud, "cpu"));
+        }
+        assert!(cloud.starts.len() > 2 * count as usize);
+    }
+}
+
+#[test]
 fn a_launch_that_is_throttled_in_part_is_given_up_and_backs_off() {
     let mut cloud = Cloud::new(&[("a", 9)], 2, pool(4));
     cloud.max_starts = 2;
