@@ -85,6 +85,7 @@ struct Fetch<'a> {
     replace: bool,
     strict: bool,
     requester_pays: bool,
+    warns_of_inputs: bool,
     grid: &'a client::Grid,
     context: &'a Context,
 }
@@ -123,15 +124,11 @@ pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u
         replace: args.replace,
         strict: args.strict,
         requester_pays: args.requester_pays,
+        warns_of_inputs: true,
         grid: &grid.for_transfer(),
         context,
     };
     let objects = fetch.run().await?;
-
-    // With `--fetch`, the wait has given these warnings.
-    if matches!(listing, Listing::Results | Listing::Revision(_)) {
-        tracking::provenance::tell_of_revision(&job, args.revision, grid, context).await;
-    }
 
     if context.output.asked().is_some() {
         context.output.rows(&objects)?;
@@ -177,6 +174,8 @@ pub async fn at_end(
         replace: false,
         strict: false,
         requester_pays: false,
+        // The wait has done that.
+        warns_of_inputs: false,
         grid: &context.grid()?.for_transfer(),
         context,
     };
@@ -229,6 +228,16 @@ impl Fetch<'_> {
         settled?;
         self.check_complete(&downloaded, &fetched)?;
         Ok(downloaded.objects)
+    }
+
+    /// Warns of results that mix versions of an input, or are an unchanged input.
+    async fn warn_of_inputs(&self) {
+        let revision = match self.selection.listing {
+            Listing::Results => None,
+            Listing::Revision(revision) => Some(revision),
+            Listing::Checkpoints | Listing::Failed => return,
+        };
+        tracking::provenance::tell_of_revision(self.job, revision, self.grid, self.context).await;
     }
 
     /// Downloads the files and the table of rows.
@@ -287,6 +296,10 @@ impl Fetch<'_> {
         if let Some(out_of_date) = out_of_date.filter(|_| lists_results) {
             context.note(&warning::OUT_OF_DATE.tag(format!("warning: {}", out_of_date.words())));
         }
+        if self.warns_of_inputs {
+            self.warn_of_inputs().await;
+        }
+
         Ok(Downloaded {
             objects: listed.objects,
             left_out,

@@ -64,6 +64,12 @@ fn a_retry_tells_of_edited_files_and_its_results_of_mixed_inputs() {
         assert_eq!(input["url"], "s3://dev/mixed/model");
         assert_eq!(input["size"], size);
     }
+
+    // A fetch that fails gives the warning too.
+    shell(&format!("millgrid job clean {id}")).ok();
+    shell(&format!("millgrid fetch {id} --to gone"))
+        .exits(3)
+        .complains(&["no longer has", mix]);
 }
 
 #[test]
