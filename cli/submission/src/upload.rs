@@ -22,9 +22,12 @@ use super::{
 
 type Hash = [u8; 32];
 
-/// The bounds of the window, in full chunks.
+/// The window's first size, in full chunks.
 const FIRST_CHUNKS: usize = 4;
-const MAX_CHUNKS: usize = 32;
+/// This fills a coordinator's HTTP/2 window. Further chunks would only wait here, each with its encoded copy.
+const MAX_CHUNKS: usize = 16;
+/// The chunks that are looked up at once. More than a window, whose chunks may be stored in any order.
+const LOOKED_UP_CHUNKS: usize = 32;
 /// The most calls at once, however small their chunks are.
 const MAX_CALLS: usize = 64;
 /// A long upload renews its first chunks this often, since the grid forgets those that no job refers to.
@@ -113,7 +116,7 @@ async fn store_chunks(
 /// search ends after a run of missing ones.
 async fn keep_stored(grid: &client::Grid, hashes: &[Hash]) -> Result<BTreeSet<Hash>, Failure> {
     let mut stored = BTreeSet::new();
-    for group in hashes.chunks(MAX_CHUNKS) {
+    for group in hashes.chunks(LOOKED_UP_CHUNKS) {
         let kept = try_join_all(group.iter().map(|hash| keep(grid, *hash))).await?;
         if kept.iter().all(Option::is_none) {
             break;
