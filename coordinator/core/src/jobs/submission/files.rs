@@ -11,7 +11,7 @@ use proto::{
 
 use super::{
     durations::duration_ms,
-    path::{check_path, check_place},
+    path::{check_path, check_place, is_task_directory},
 };
 use crate::refusal::invalid;
 
@@ -112,7 +112,13 @@ fn check_output(output: &Output) -> Result<(), Refusal> {
         ));
     }
 
-    check_path("outputs", &output.glob)
+    check_path("outputs", &output.glob)?;
+    if is_task_directory(&output.glob) {
+        let message = format!("the output `{}` names no file", output.glob);
+        let hint = "name a file or a folder, such as `results/`, or write `**` for all files";
+        return Err(invalid("outputs", message, hint));
+    }
+    Ok(())
 }
 
 fn check_checkpoint(checkpoint: &Checkpoint) -> Result<(), Refusal> {
@@ -126,8 +132,7 @@ fn check_checkpoint(checkpoint: &Checkpoint) -> Result<(), Refusal> {
     }
     check_path("checkpoint", path)?;
 
-    let is_task_directory = path.split('/').all(|part| matches!(part, "" | "."));
-    if is_task_directory {
+    if is_task_directory(path) {
         let message = "the task's whole directory can't be its checkpoint";
         return Err(invalid("checkpoint", message, hint));
     }
@@ -207,4 +212,28 @@ pub(super) fn blobs(spec: &JobSpec) -> Vec<Bytes> {
         .flat_map(|blob| blob.chunk_hashes.iter().cloned())
         .collect();
     hashes.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tasks_directory_itself_is_no_output() {
+        let is_accepted = |glob: &str| {
+            let output = Output {
+                glob: glob.to_owned(),
+                prefix: "s3://dev/out/".to_owned(),
+                ..Output::default()
+            };
+            check_output(&output).is_ok()
+        };
+
+        for glob in [".", "./", ".//."] {
+            assert!(!is_accepted(glob), "{glob}");
+        }
+        for glob in ["**", "./results/", ".hidden"] {
+            assert!(is_accepted(glob), "{glob}");
+        }
+    }
 }

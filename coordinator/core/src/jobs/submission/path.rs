@@ -27,6 +27,11 @@ pub(super) fn check_path(field: &str, path: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// Whether a relative path names the task's directory itself, as `.` and `./` do.
+pub(super) fn is_task_directory(path: &str) -> bool {
+    path.split('/').all(|part| matches!(part, "" | "."))
+}
+
 /// Jobs stay out of the grid's own objects: the logs and results of others. Only what stands in front of the first
 /// placeholder is known here; the worker looks again at the whole.
 pub(super) fn check_place(field: &str, url: &str, grid_prefix: &str) -> Result<(), Refusal> {
