@@ -3,6 +3,8 @@
 //!
 //! *Invariant*: nothing here decides whether a task is reused.
 
+mod python_calls;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
@@ -172,7 +174,12 @@ impl Parts {
             _ => name.clone(),
         });
         let options = changed_in_both(&self.options, &latest.options);
-        parts.chain(options.cloned()).collect()
+        let names = parts.chain(options.cloned()).collect();
+
+        if self.hashes.contains_key(python_calls::HEAD) {
+            return python_calls::in_users_words(names);
+        }
+        names
     }
 
     fn compare(&self, latest: &Self, own_index: u64, changed_files: Option<&str>) -> String {
