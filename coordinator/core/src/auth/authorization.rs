@@ -5,6 +5,8 @@
 //!
 //! *Invariant*: a call that reads or changes a job names that job in its [`Permission`]; a list shows what [`Rights::sight`] has.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use prost::Message;
 use proto::{
@@ -363,11 +365,24 @@ impl<'c> Rights<'c> {
     fn check_submitter(&self, queues: &[String]) -> Result<(), Refusal> {
         for queue in queues {
             if !self.has(UserRole::Submitter, queue) {
-                let what = format!("submit jobs to queue `{queue}`");
+                let what = format!("submit jobs to queue `{queue}`{}", self.own_queues());
                 return Err(self.refused(&what, "submitter", queue));
             }
         }
         Ok(())
+    }
+
+    /// The end of a refusal that names the queues to which the caller may submit; empty if there are none.
+    fn own_queues(&self) -> String {
+        let roles = self.roles.iter().flatten();
+        let queues: BTreeSet<_> = roles
+            .filter(|bound| self.has(UserRole::Submitter, &bound.queue))
+            .map(|bound| format!("`{}`", bound.queue))
+            .collect();
+        if queues.is_empty() {
+            return String::new();
+        }
+        format!(", only to {}", Vec::from_iter(queues).join(", "))
     }
 
     /// Refuses a caller who isn't an operator of this queue; with an empty name, of the whole grid.
