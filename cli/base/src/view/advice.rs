@@ -12,6 +12,9 @@ const SHOWN_FILES: usize = 10;
 const NAME_WIDTH: usize = 80;
 /// The words by which a worker tells a missing output from a failed upload, which has the same cause.
 const NO_MATCH: &str = "no file matches";
+/// A task may have hung if it ran this long, and used less than this share of one CPU.
+const HANG_SECONDS: f64 = 30.0;
+const HANG_CPUS: f64 = 0.01;
 
 /// The next step after a failure.
 #[derive(Debug)]
@@ -71,7 +74,11 @@ impl Advice {
         if let Some(total) = seconds(spec.total_time_limit)
             .filter(|_| limit.is_none_or(|limit| task.seconds < limit))
         {
-            let finding = format!("{ran}, and the job's total time limit is {}", exact(total));
+            let finding = format!(
+                "{ran}, and the job's total time limit is {}{}",
+                exact(total),
+                hang_note(task)
+            );
             let set = if is_final(job) {
                 String::new()
             } else {
@@ -85,12 +92,8 @@ impl Advice {
             ));
         }
         let more = exact((limit? * 2.0).max(seconds(spec.time_limit).unwrap_or_default()));
-        Some(Self::retry(
-            job,
-            group,
-            &format!("{ran} with a limit of {}", exact(limit?)),
-            &format!("--time {more}"),
-        ))
+        let finding = format!("{ran} with a limit of {}{}", exact(limit?), hang_note(task));
+        Some(Self::retry(job, group, &finding, &format!("--time {more}")))
     }
 
     /// The place for the outputs of tasks that started elsewhere, and wrote none there.
@@ -199,6 +202,16 @@ pub fn was_stopped_by_max_failures(job: &Job) -> bool {
     has_limit && job.tasks.unwrap_or_default().cancelled > 0
 }
 
+/// The end of a finding about a task that more time may not help; empty for any other.
+fn hang_note(task: &Task) -> &'static str {
+    let was_idle = task.seconds >= HANG_SECONDS && task.cpu_seconds < task.seconds * HANG_CPUS;
+    if was_idle {
+        "; it used almost no CPU, so it may have hung (`millgrid task ps` shows what a running task waits for)"
+    } else {
+        ""
+    }
+}
+
 /// The revision that a task ran with, unless the job's spec describes it.
 fn earlier_revision<'j>(job: &'j Job, task: &Task) -> Option<&'j Revision> {
     job.revisions
@@ -235,6 +248,22 @@ mod tests {
         ] {
             job.tasks.get_or_insert_default().failed = failed;
             assert_eq!(Advice::other_workers(&job).unwrap().command, command);
+        }
+    }
+
+    #[test]
+    fn a_task_that_was_idle_until_its_time_limit_may_have_hung() {
+        let mut job = examples::failed_array();
+        job.spec.get_or_insert_default().time_limit = Duration::from_secs(300).try_into().ok();
+
+        for (cpu_seconds, has_hung) in [(0.1, true), (30.0, false)] {
+            let task = Task {
+                seconds: 300.0,
+                cpu_seconds,
+                ..Task::default()
+            };
+            let advice = Advice::more_time(&job, &job.failures[0], &task).unwrap();
+            assert_eq!(advice.finding.contains("may have hung"), has_hung);
         }
     }
 

@@ -45,8 +45,8 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let is_recorded = usage.is_some();
     if !is_recorded {
         context.note(&format!(
-            "no usage is recorded for this attempt of task {job_id}.{index}: it has run for ten seconds at most, its \
-             worker was lost, or a worker or coordinator is older than 0.7.0"
+            "no usage is recorded for this attempt of task {job_id}.{index}: it hasn't started, it has run for ten \
+             seconds at most, its worker was lost, or a worker or coordinator is older than 0.7.0"
         ));
     }
 
