@@ -1,4 +1,4 @@
-//! Slurm and HyperQueue on this machine, each with one worker.
+//! Slurm and HyperQueue on this machine.
 
 use std::{fs, process::Command};
 
@@ -101,32 +101,49 @@ impl Slurm {
     }
 }
 
-/// A server without a journal, and a worker with two CPUs.
+/// A server without a journal, and its workers.
 pub struct HyperQueue {
     daemons: Vec<Daemon>,
     folder: TempDir,
 }
 
 impl HyperQueue {
-    pub fn start() -> anyhow::Result<Self> {
+    /// Starts this many workers, each with `cpus` CPUs.
+    pub fn start(workers: u32, cpus: u32) -> anyhow::Result<Self> {
         let mut hq = Self {
             daemons: Vec::new(),
             folder: tempfile::tempdir()?,
         };
-        for (role, option, check) in [
-            ("server", "--host=127.0.0.1", &["server", "info"][..]),
-            ("worker", "--cpus=2", &["worker", "info", "1"]),
-        ] {
-            let log = hq.folder.path().join(format!("{role}.log"));
-            hq.daemons.push(Daemon::start(
-                &mut hq.command(&[role, "start", option]),
-                &log,
-            )?);
-            until(&format!("HyperQueue's {role} is up"), TIMEOUT, || {
-                output(&mut hq.command(check)).is_ok()
-            });
+        hq.start_daemon(
+            &["server", "start", "--host=127.0.0.1"],
+            &["server", "info"],
+        )?;
+
+        let cpus = format!("--cpus={cpus}");
+        for id in 1..=workers {
+            hq.start_daemon(
+                &["worker", "start", &cpus],
+                &["worker", "address", &id.to_string()],
+            )?;
         }
         Ok(hq)
+    }
+
+    /// Starts a daemon, and waits until the command `check` succeeds.
+    fn start_daemon(&mut self, start: &[&str], check: &[&str]) -> anyhow::Result<()> {
+        let log = self
+            .folder
+            .path()
+            .join(format!("{}.log", self.daemons.len()));
+        self.daemons
+            .push(Daemon::start(&mut self.command(start), &log)?);
+
+        until(
+            &format!("`hq {}` succeeds", check.join(" ")),
+            TIMEOUT,
+            || output(&mut self.command(check)).is_ok(),
+        );
+        Ok(())
     }
 
     /// Runs an array without output files.

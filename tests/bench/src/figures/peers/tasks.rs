@@ -35,15 +35,17 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let program = spawn::compile_loop(folder.path())?;
     let mut ours = Vec::new();
     let mut loops = Vec::new();
-    let mut hq = Vec::new();
+    let mut hq = RatesByMode::default();
     let mut parallel = RatesByMode::default();
     let mut slurm = RatesByMode::default();
     for _ in 0..shrunk(ROUNDS) {
         loops.push(spawn::bare(&program)?);
         ours.push(spawn::rate(&Grid::start(spawn::options())));
         if has_hq {
-            let server = schedulers::HyperQueue::start()?;
-            hq.push(rate(TASKS, &mut server.array(TASKS))?);
+            for (way, workers, cpus) in HQ_WAYS {
+                let server = schedulers::HyperQueue::start(workers, cpus)?;
+                hq.add(way, rate(TASKS, &mut server.array(TASKS))?);
+            }
         }
         for (way, options) in PARALLEL_WAYS {
             parallel.add(
@@ -66,9 +68,12 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
         PARALLEL.beside(&ours, &parallel.fastest("GNU parallel")),
         SLURM.beside(&ours, &slurm.fastest("Slurm")),
     ];
-    figures.extend(has_hq.then(|| HQ.beside(&ours, &hq)));
+    figures.extend(has_hq.then(|| HQ.beside(&ours, &hq.fastest("HyperQueue"))));
     Ok(figures)
 }
+
+/// Each way has a number of workers, and the CPUs of each.
+const HQ_WAYS: [(&str, u32, u32); 2] = [("one worker", 1, 2), ("two workers", 2, 1)];
 
 /// The second way is from "Speeding up fast jobs" in GNU parallel's examples. Its other ways there don't track each task.
 const PARALLEL_WAYS: [(&str, &str); 2] = [
