@@ -83,6 +83,26 @@ def test_files_travel_and_outputs_are_published(client: millgrid.DevClient, tmp_
     assert output(second) == ["6"]
 
 
+def test_a_timeout_names_the_state_of_the_job(client: millgrid.Client) -> None:
+    def hint(job: millgrid.Job, wanted: str) -> str:
+        """A wait that ends before the grid's first answer knows no state."""
+        for _ in range(600):
+            with pytest.raises(millgrid.WaitTimeout) as raised:
+                job.wait(0.1)
+            if wanted in raised.value.hint:
+                break
+        return raised.value.hint
+
+    job = client.submit(["sleep", "600"], hold=True)
+    try:
+        assert hint(job, "held").startswith(f"job {job.id} is held, and `job.explain()` says why")
+        job.release()
+        assert hint(job, "running").startswith(f"job {job.id} is still running")
+    finally:
+        job.cancel()
+        job.wait(60)
+
+
 def test_dependencies_hold_release_and_cancel(client: millgrid.Client) -> None:
     first = client.submit(["sh", "-c", "exit 3"], hold=True)
     after = client.submit("true", after=first)

@@ -18,6 +18,7 @@ from .._following import _watch
 from .._following._logs import LogLine
 from .._following._plot import Plot
 from .._following._provenance import Provenance
+from .._following.waiting import timeout_hint
 from .._records._budgets import Budget
 from .._records._schedules import Overlap, Schedule, ScheduleRun
 from .._records._states import job_ended
@@ -156,6 +157,7 @@ class AsyncJob:
         """
         loop = asyncio.get_running_loop()
         ended: asyncio.Future[jobs.Job | None] = loop.create_future()
+        last_seen: list[jobs.Job] = []
 
         def settle(change: _watch.Change) -> None:
             if ended.done():
@@ -166,6 +168,8 @@ class AsyncJob:
                 ended.set_exception(change.error)
 
         def see(change: _watch.Change) -> None:
+            if change.job is not None:
+                last_seen[:] = [change.job]
             if change.error is not None or (change.job is not None and job_ended(change.job)):
                 loop.call_soon_threadsafe(settle, change)
 
@@ -174,7 +178,7 @@ class AsyncJob:
             if (last := await asyncio.wait_for(ended, timeout)) is not None:
                 self.sync._warn_of_overwriting(last)
         except asyncio.TimeoutError:
-            hint = "the job is still running; wait again, or cancel it"
+            hint = timeout_hint(last_seen)
             message = f"job {self.id} has not ended within {timeout:g} s"
             raise WaitTimeout(message, hint=hint, reason="TIMEOUT") from None
         finally:

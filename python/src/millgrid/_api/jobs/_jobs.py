@@ -43,7 +43,7 @@ from ..._following._plot import Plot
 from ..._following._provenance import Provenance
 from ..._following.interleaving import side_by_side
 from ..._following.usage import read_usage
-from ..._following.waiting import telling_interrupt
+from ..._following.waiting import telling_interrupt, timeout_hint
 from ..._options import _chdir
 from ..._options._spec import Time
 from ..._records._states import job_ended
@@ -688,12 +688,15 @@ def _wait_all(client: Client, waited: Sequence[Job], timeout: float | None, *, a
     deadline = None if timeout is None else time.monotonic() + timeout
     changed = threading.Condition()
     ended: dict[int, jobs.Job] = {}
+    last_seen: dict[int, jobs.Job] = {}
     failures: list[BaseException] = []
     count = len({job.id for job in waited})
 
     def listener(job_id: int) -> _watch.Listener:
         def see(change: _watch.Change) -> None:
             with changed:
+                if change.job is not None:
+                    last_seen[job_id] = change.job
                 if change.error is not None:
                     failures.append(change.error)
                 elif change.job is not None and job_ended(change.job):
@@ -714,7 +717,7 @@ def _wait_all(client: Client, waited: Sequence[Job], timeout: float | None, *, a
             remaining = None if deadline is None else max(0.0, deadline - time.monotonic())
             if not system.wait(lambda seconds: changed.wait_for(done, seconds), remaining):
                 left = ", ".join(str(job.id) for job in waited if job.id not in ended)
-                hint = "the job is still running; wait again, or cancel it"
+                hint = timeout_hint(last_seen.values())
                 raise WaitTimeout(f"job {left} has not ended within {timeout:g} s", hint=hint, reason="TIMEOUT")
             if failures:
                 raise failures[0]

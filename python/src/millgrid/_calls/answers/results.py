@@ -31,7 +31,7 @@ from ..._errors import (
 from ..._fetch.listing import keeps_call_files
 from ..._following import _logs, _out_of_date
 from ..._following._watch import Change, pages
-from ..._following.waiting import telling_interrupt
+from ..._following.waiting import telling_interrupt, timeout_hint
 from ..._options import _chdir
 from ..._records import _views
 from ..._records._states import task_ended
@@ -439,6 +439,7 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
     lost: dict[int, int] = {}
     readers = concurrent.futures.ThreadPoolExecutor(readers_of(client), "millgrid-results")
     crew = threads.Crew()
+    last_seen = [known]
 
     def answered(task: jobs.Task) -> None:
         try:
@@ -457,6 +458,8 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
     def see(change: Change) -> None:
         if change.error is not None:
             read.put((-1, change.error))
+        if change.job is not None:
+            last_seen[0] = change.job
         for task in change.tasks:
             if task_ended(task) and dealt_with.get(task.index, -1) < task.attempt:
                 dealt_with[task.index] = task.attempt
@@ -470,7 +473,7 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
                 with telling_interrupt([job]):
                     index, found = system.take(read, None if deadline is None else max(0.0, deadline - time.monotonic()))
             except queue.Empty:
-                hint = "the job is still running; you can read the remaining results later"
+                hint = timeout_hint(last_seen, "you can read the remaining results later")
                 text = f"{known.task_count - len(told)} tasks of job {job.id} have not ended within {timeout:g} s"
                 raise WaitTimeout(text, hint=hint, reason="TIMEOUT") from None
             if isinstance(found, BaseException):
