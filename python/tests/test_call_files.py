@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import millgrid
@@ -59,3 +60,23 @@ def test_no_call_has_the_value_of_another_call_or_attempt(client: millgrid.DevCl
     calls.retry(1).cancel()
     busy.cancel()
     assert calls.successful(60) == [0]
+
+
+def test_a_placeholder_without_a_value_names_its_cause(client: millgrid.DevClient) -> None:
+    remote = millgrid.remote(client=client, inputs={"in": "data/{name}"})(keep)
+    misspelt = remote.with_options(inputs={"in": "data/{file}"})
+    flow = client.flow("refused")
+
+    mistakes: list[tuple[Callable[[], object], str]] = [
+        (lambda: remote.map(["x" * 81]), "at most 80 characters, but `x+...` has 81"),
+        (lambda: remote.map([["a"]]), "can't take the value of the argument `name`"),
+        (lambda: remote.map(["a", "b"], chunksize=2), "`chunksize` is 2"),
+        (lambda: misspelt.map(["a"]), r"`{file}` in `data/{file}` is not an argument.*\n.*\(`name`\)"),
+        (lambda: misspelt.submit("a").result(60), "is not an argument"),
+        (lambda: flow.map(misspelt, ["a"]), "is not an argument"),
+        (lambda: flow.map(remote, ["a", "b"], chunksize=2), "`chunksize` is 2"),
+        (lambda: flow.submit(remote, "a"), "gets no value from `flow.submit`"),
+    ]
+    for mistake, cause in mistakes:
+        with pytest.raises(millgrid.InvalidArgument, match=cause):
+            mistake()

@@ -28,11 +28,15 @@ class Parameters:
             declared = []
         self._names = [one.name for one in declared if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
 
+    def by_name(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """All arguments of a call."""
+        names = itertools.chain(self._names, (f"arg{at}" for at in itertools.count(len(self._names))))
+        return {**dict(zip(names, args, strict=False)), **kwargs}
+
     def row(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, object]:
         """The arguments that are numbers, short strings or paths, booleans or `None`, by name."""
-        names = itertools.chain(self._names, (f"arg{at}" for at in itertools.count(len(self._names))))
         row: dict[str, object] = {}
-        for name, value in [*zip(names, args, strict=False), *kwargs.items()]:
+        for name, value in self.by_name(args, kwargs).items():
             if len(row) == MAX_ARGUMENTS:
                 break
             if not (name.isidentifier() and name.isascii() and len(name) <= 40):

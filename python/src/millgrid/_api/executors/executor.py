@@ -312,7 +312,7 @@ class GridExecutor(Sender, Executor):
         if self._keeps_files:
             call.parameters = Parameters(fn).row(args, kwargs)
             if self._files is not None:
-                self._files.read_own_inputs(call)
+                self._files.read_own_inputs(call, fn, args, kwargs)
         future._call = call
         return call
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import weakref
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -15,6 +15,7 @@ from ..._calls.answers.results import Outcome
 from ..._calls.attachments import Attachments
 from ..._calls.job_spec import checked
 from ..._calls.payload import CallOptions
+from ..._calls.placeholders import Placeholders
 from ..._calls.values.spool import Spool, Spooled
 from ..._errors import InvalidArgument, MillgridError
 from ..._ship._files import SmallFile, check_inputs, is_local, is_per_task, read_small
@@ -89,12 +90,15 @@ class Files:
         submitted = self.for_submit()
         return self._upload(submitted, Record()) if submitted.is_partial else submitted
 
-    def read_own_inputs(self, call: Call) -> None:
+    def read_own_inputs(
+        self, call: Call, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> None:
         """Reads the small inputs that a call's arguments name. The call fails if that does."""
         sources = [source for _, source in check_inputs(self._options.get("inputs", {}))]
         # A call has no index before it is sent.
         own = TaskFiles(source for source in sources if "index" not in placeholders(source))
         try:
+            Placeholders(function, self._options.get("inputs", {})).check(call.parameters or {}, args, kwargs)
             list(own.of_rows([call.parameters]))
             call.own_inputs = {name: self._read(path) for name, path in own.found.items()}
         except MillgridError as error:

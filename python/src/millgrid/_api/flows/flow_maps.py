@@ -119,6 +119,7 @@ def _item(step: Step, job: FlowJob, division: Division) -> Item:
 
 def _sliced(step: Step, call: _Call, division: Division) -> list[TaskArguments]:
     """Every task repeats the same call for each of its items. The rows differ, because `reuse` goes by them."""
+    step.placeholders.check({"slice": 0}, *call)
     pickled = step.pickled(*call, step.packer())
     return [TaskArguments.of(step.shared, [pickled], {"slice": index}) for index in range(division.task_count)]
 
@@ -126,12 +127,14 @@ def _sliced(step: Step, call: _Call, division: Division) -> list[TaskArguments]:
 def _chunked(step: Step, calls: Iterator[_Call], size: int) -> tuple[list[TaskArguments], list[int]]:
     """The arguments of each task, and the number of its calls."""
     parameters = Parameters(step.function)
+    step.placeholders.refuse_in_chunks(size)
     rows = []
     counts = []
     while chunk := list(itertools.islice(calls, size)):
         packer = step.packer()
         pickled = [step.pickled(args, kwargs, packer) for args, kwargs in chunk]
         row = parameters.row(*chunk[0]) if size == 1 else {}
+        step.placeholders.check(row, *chunk[0])
         rows.append(TaskArguments.of(step.shared, pickled, row, chunks=size > 1))
         counts.append(len(chunk))
     return rows, counts

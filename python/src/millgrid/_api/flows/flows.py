@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> FlowJob:
     """Adds a call of a function to a flow."""
     step = Step(flow, what)
+    step.placeholders.refuse_any("gets no value from `flow.submit`", "write the path out, or use `flow.map`")
     pickled = step.pickled(args, kwargs, step.packer())
     spec = step.spec()
     task = TaskArguments.of(step.shared, [pickled])

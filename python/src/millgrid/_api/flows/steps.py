@@ -11,6 +11,7 @@ from ..._base._wire import REVISION_RULES, jobs
 from ..._calls import payload, reuse
 from ..._calls.job_spec import TaskShape, make_spec
 from ..._calls.payload import CallOptions, Pickled, Snapshot
+from ..._calls.placeholders import Placeholders
 from ..._calls.values.packing import Packer
 from ..._syntax._grammar import refuse
 from ..maps.remote import Calls, RemoteFunction
@@ -60,6 +61,7 @@ class Step:
         self.function: Callable[..., Any] = what.function if isinstance(what, RemoteFunction) else what
         self.options = what.options.copy() if isinstance(what, RemoteFunction) else CallOptions()
         self.name = payload.function_name(self.function)
+        self.placeholders = Placeholders(self.function, self.options.get("inputs", {}))
         self.shared = reuse.shared_of(flow._client, self.options)
         self._pickler = reuse.pickler_of(self.options, in_flow=True)
         #: By position: the steps whose whole value is used, and the maps that are followed task by task.

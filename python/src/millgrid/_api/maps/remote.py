@@ -19,6 +19,7 @@ from ..._calls.arguments import add as add_arguments
 from ..._calls.job_spec import TaskShape, make_spec
 from ..._calls.parameters import Parameters
 from ..._calls.payload import CallOptions, function_name
+from ..._calls.placeholders import Placeholders
 from ..._calls.processes import bound_initializer
 from ..._calls.values.packing import Packer
 from ..._connection import _default
@@ -221,12 +222,15 @@ class RemoteFunction(Generic[P, T]):
         """Makes a task of each chunk of calls."""
         tasks: list[TaskArguments] = []
         parameters = Parameters(self.function)
+        placeholders = Placeholders(self.function, self.options.get("inputs", {}))
+        placeholders.refuse_in_chunks(chunksize)
         counts: list[int] = []
         shared = reuse.shared_of(client, self.options)
         while chunk := list(itertools.islice(calls, chunksize)):
             packer = Packer(shared, pickler=reuse.pickler_of(self.options))
             pickled = [payload.pickled(args, kwargs, name, packer) for args, kwargs in chunk]
             row = parameters.row(*chunk[0]) if chunksize == 1 else {}
+            placeholders.check(row, *chunk[0])
             tasks.append(TaskArguments.of(shared, pickled, row, chunks=chunksize > 1))
             counts.append(len(chunk))
 
