@@ -170,3 +170,31 @@ def test_failures_and_results_that_the_grid_does_not_confirm_run_again(client: m
 def test_code_without_a_version_is_refused(client: millgrid.Client, options: dict[str, Any], words: str) -> None:
     with pytest.raises(millgrid.InvalidArgument, match=words):
         client.executor(**{"reuse": True, **options})
+
+
+def test_a_path_of_a_file_that_is_not_sent_warns_once(
+    client: millgrid.Client, tmp_path: Path, recwarn: pytest.WarningsRecorder
+) -> None:
+    (tmp_path / "project").mkdir()
+    unsent, own, shipped = paths = [tmp_path / "unsent", tmp_path / "own", tmp_path / "project/requirements.txt"]
+    for path in paths:
+        path.write_text("# none\n")
+
+    def warnings() -> list[str]:
+        texts = [str(one.message) for one in recwarn if "won't notice" in str(one.message)]
+        recwarn.clear()
+        return texts
+
+    options: Any = {"reuse": True, "ship": shipped.parent, "requirements": shipped, "hold": True}
+    remote = millgrid.remote(client=client, inputs={"in": f"{tmp_path}/{{name}}"}, **options)(lambda name, path: 0)
+    expected = f"`reuse` won't notice a change in `{unsent}`, because only its path is sent; name the file in `inputs`"
+
+    remote.map(["own"] * 4, [own, str(shipped), tmp_path, tmp_path / "missing"]).cancel()
+    assert warnings() == []
+    remote.map(["own"] * 2, [unsent, str(unsent)]).cancel()
+    assert warnings() == [expected]
+    client.flow("never submitted").map(remote.partial(path=unsent), ["own"])
+    assert warnings() == [expected]
+    with client.executor(**options) as executor:
+        executor.submit(str, unsent).cancel()
+    assert warnings() == [expected]

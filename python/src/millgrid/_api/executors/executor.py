@@ -309,6 +309,7 @@ class GridExecutor(Sender, Executor):
         if arguments.size > payload.INLINE_BYTES:
             key, data = file_of(self._shared, [arguments]), b""
         call = Call(future, data, key, arguments.shared, executor=self._twin, number=next(self._numbers))
+        self._unsent_files.check(fn, args, kwargs)
         if self._keeps_files:
             call.parameters = Parameters(fn).row(args, kwargs)
             if self._files is not None:

@@ -19,6 +19,7 @@ from ..._calls.answers.output import TaskStreams
 from ..._calls.answers.parts import LABEL
 from ..._calls.payload import CallOptions, Snapshot
 from ..._calls.processes import has_own_files
+from ..._calls.unsent_files import UnsentFiles
 from ..._following._group import Group
 from ..._transfer.threads import Crew
 from .calls import Call, Line, Task, settle
@@ -71,6 +72,7 @@ class Ledger:
         # The calls of a task share its directory, so those with files of their own never share a task.
         self._keeps_files = has_own_files(options)
         self._reuses = bool(options.get("reuse"))
+        self._unsent_files = UnsentFiles(options)
         self._shared = reuse.shared_of(client, options)
         self._specs = Specs(client, options, self.id if globals_key is None else globals_key)
         self._files = Files.of(client, self._specs.options)

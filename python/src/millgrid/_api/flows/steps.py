@@ -12,6 +12,7 @@ from ..._calls import payload, reuse
 from ..._calls.job_spec import TaskShape, make_spec
 from ..._calls.payload import CallOptions, Pickled, Snapshot
 from ..._calls.placeholders import Placeholders
+from ..._calls.unsent_files import UnsentFiles
 from ..._calls.values.packing import Packer
 from ..._syntax._grammar import refuse
 from ..maps.remote import Calls, RemoteFunction
@@ -63,6 +64,7 @@ class Step:
         self.name = payload.function_name(self.function)
         self.placeholders = Placeholders(self.function, self.options.get("inputs", {}))
         self.shared = reuse.shared_of(flow._client, self.options)
+        self._unsent_files = UnsentFiles(self.options)
         self._pickler = reuse.pickler_of(self.options, in_flow=True)
         #: By position: the steps whose whole value is used, and the maps that are followed task by task.
         self.used: dict[int, FlowJob] = {}
@@ -89,6 +91,7 @@ class Step:
 
     def pickled(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], packer: Packer) -> Pickled:
         """The arguments of one call."""
+        self._unsent_files.check(self.function, args, kwargs)
         constants = self._constants
         return payload.pickled((*constants.args, *args), {**constants.keywords, **kwargs}, self.name, packer)
 

@@ -21,6 +21,7 @@ from ..._calls.parameters import Parameters
 from ..._calls.payload import CallOptions, function_name
 from ..._calls.placeholders import Placeholders
 from ..._calls.processes import bound_initializer
+from ..._calls.unsent_files import UnsentFiles
 from ..._calls.values.packing import Packer
 from ..._connection import _default
 from ..._syntax import _sweeps
@@ -224,6 +225,7 @@ class RemoteFunction(Generic[P, T]):
         parameters = Parameters(self.function)
         placeholders = Placeholders(self.function, self.options.get("inputs", {}))
         placeholders.refuse_in_chunks(chunksize)
+        unsent_files = UnsentFiles(self.options)
         counts: list[int] = []
         shared = reuse.shared_of(client, self.options)
         while chunk := list(itertools.islice(calls, chunksize)):
@@ -231,6 +233,8 @@ class RemoteFunction(Generic[P, T]):
             pickled = [payload.pickled(args, kwargs, name, packer) for args, kwargs in chunk]
             row = parameters.row(*chunk[0]) if chunksize == 1 else {}
             placeholders.check(row, *chunk[0])
+            for args, kwargs in chunk:
+                unsent_files.check(self.function, args, kwargs)
             tasks.append(TaskArguments.of(shared, pickled, row, chunks=chunksize > 1))
             counts.append(len(chunk))
 
