@@ -110,3 +110,7 @@ def test_the_command_line_says_when_the_login_ends(client: millgrid.DevClient, t
 
     assert json.loads(user.run(client.grid.program, "whoami", "-o", "json").stdout)["login_end_time"] == end
     assert user.module("whoami").stdout == user.run(client.grid.program, "whoami").stdout
+
+
+def test_whoami_before_a_login_names_the_command(tmp_path: Path) -> None:
+    assert "`python -m millgrid login`" in User(tmp_path / "ann").module("whoami", code=2).stderr

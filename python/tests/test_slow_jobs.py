@@ -109,3 +109,20 @@ def test_a_job_and_its_group_get_the_same_size(client: millgrid.DevClient) -> No
 def test_an_unknown_grouping_is_refused(client: millgrid.DevClient) -> None:
     with pytest.raises(ValueError, match="label:KEY"):
         client.sizes("colour")
+
+
+def test_hints_about_a_task_name_python_calls(client: millgrid.DevClient) -> None:
+    job = client.submit(["true"], array=2, hold=True)
+    mistakes: list[tuple[Callable[[], object], str]] = [
+        (job.ps, "`job.ps(INDEX)`"),
+        (job.usage, "`job.usage(INDEX)`"),
+        (lambda: job.ps(0), "`job.explain()`"),
+        (lambda: job.ps(9), "`job.tasks()`"),
+        (lambda: job.usage(9), "`job.tasks()`"),
+        (millgrid.Job(client, job.id + 10**6).info, "`client.jobs(all=True)`"),
+    ]
+    for mistake, call in mistakes:
+        with pytest.raises(millgrid.Refused) as raised:
+            mistake()
+        assert call in raised.value.hint
+    job.cancel()

@@ -99,8 +99,8 @@ def load(
 
     if not endpoints:
         hint = (
-            "log in with `millgrid.login(TOKEN)` or set MILLGRID_TOKEN; name a grid with `endpoint=`, `context=` or "
-            "MILLGRID_ENDPOINT; or start one here with `millgrid dev`"
+            "log in with `python -m millgrid login` or `millgrid.login(TOKEN)`, or set MILLGRID_TOKEN; name a grid "
+            "with `endpoint=`, `context=` or MILLGRID_ENDPOINT; or start one here with `millgrid dev`"
         )
         raise ConfigurationError("no grid is chosen", hint=hint, field="endpoint")
     # MILLGRID_DEV is set together with MILLGRID_ENDPOINT, and says nothing about the grid of a context.

@@ -53,6 +53,12 @@ PATIENCE_WHEN_FULL = 5.0
 #: A try that fails after this time may have been too slow. Several in a row double the timeouts, up to this factor.
 SLOW_FAILURE, MAX_STRETCH = 1.5, 4
 
+#: Replacements for the coordinators' hints that name the command line, which a user of this package may lack.
+_PYTHON_HINTS = {
+    "see its tasks with `millgrid show --tasks`": "see its tasks with `job.tasks()`",
+    "see the job numbers with `millgrid ls --all`": "see the job numbers with `client.jobs(all=True)`",
+}
+
 _TIMEOUTS_MS = {
     "grpc.keepalive_timeout_ms": 4000,
     # Without this the library would wait a minute for the answer to an earlier ping before it sends another.
@@ -600,7 +606,7 @@ def sort(error: grpc.RpcError, endpoint: str, request_id: str = "") -> Trouble:
             return Trouble(0, nobody, broken=True)
     metadata = dict(info.metadata) if info is not None else {}
     told: dict[str, str] = {
-        "hint": metadata.get("hint", ""),
+        "hint": _PYTHON_HINTS.get(metadata.get("hint", ""), metadata.get("hint", "")),
         "reason": info.reason if info is not None else "",
         "field": metadata.get("field", ""),
         "request_id": metadata.get("request_id", "") or request_id,

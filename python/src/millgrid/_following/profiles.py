@@ -59,6 +59,12 @@ def processes(grid: Grid, job_id: int, index: int | None) -> list[TaskProcess]:
         # A coordinator before 0.7.0 takes the request for an empty command.
         if "the command is empty" in str(error):
             raise Refused("the grid's coordinators are too old to list processes; upgrade them") from None
+        if error.field == "index" and index is None:
+            error.hint = "name one, as in `job.ps(INDEX)`"
+        raise
+    except Refused as error:
+        if error.reason == "NOT_RUNNING":
+            error.hint = "only a running task has processes; see `job.tasks()` or `job.explain()`"
         raise
 
     if listed.omitted:

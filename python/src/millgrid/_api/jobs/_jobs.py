@@ -422,7 +422,7 @@ class Job:
         """
         if index is None:
             if self.task_count > 1:
-                raise grammar.refuse("index", f"job {self.id} has {self.task_count} tasks; name one")
+                raise grammar.refuse("index", f"job {self.id} has {self.task_count} tasks", "name one, as in `job.usage(INDEX)`")
             index = next(iter(self.tasks())).index
         return read_usage(self._client._grid, self.id, index, attempt)
 
