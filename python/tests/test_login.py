@@ -114,3 +114,10 @@ def test_the_command_line_says_when_the_login_ends(client: millgrid.DevClient, t
 
 def test_whoami_before_a_login_names_the_command(tmp_path: Path) -> None:
     assert "`python -m millgrid login`" in User(tmp_path / "ann").module("whoami", code=2).stderr
+
+
+def test_a_file_in_place_of_the_token_names_its_option(tmp_path: Path) -> None:
+    user = User(tmp_path / "ann")
+    (user.home / "ann.token").touch()
+
+    assert "`token_file=` or `--token-file`" in user.module("login", "--token", "ann.token", code=2).stderr

@@ -169,6 +169,9 @@ def _token_text(token: str | None, token_file: str | os.PathLike[str] | None) ->
     if not text:
         hint = f"ask the grid's admin for one; pass it or its file, or set {tokens.VARIABLE}"
         raise ConfigurationError("no token is given", hint=hint, field="token")
+    if os.path.isfile(os.path.expanduser(text)):
+        hint = "pass it with `token_file=` or `--token-file`"
+        raise ConfigurationError(f"`{text}` is a file, not a token", hint=hint, field="token")
     return text.strip()
 
 
