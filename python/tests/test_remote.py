@@ -86,7 +86,7 @@ def test_failed_calls_are_tried_again(client: millgrid.Client, tmp_path: Path) -
 
 
 def test_an_empty_map_is_refused(client: millgrid.Client) -> None:
-    with pytest.raises(millgrid.InvalidArgument, match="no row"):
+    with pytest.raises(millgrid.InvalidArgument, match="no item to call `train` with"):
         train.map([])
 
 

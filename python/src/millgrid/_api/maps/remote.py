@@ -24,6 +24,7 @@ from ..._calls.processes import bound_initializer
 from ..._calls.unsent_files import UnsentFiles
 from ..._calls.values.packing import Packer
 from ..._connection import _default
+from ..._errors import InvalidArgument
 from ..._syntax import _sweeps
 from ..._syntax._grammar import refuse
 from ..._transfer.patience import patiently
@@ -237,6 +238,10 @@ class RemoteFunction(Generic[P, T]):
                 unsent_files.check(self.function, args, kwargs)
             tasks.append(TaskArguments.of(shared, pickled, row, chunks=chunksize > 1))
             counts.append(len(chunk))
+
+        if not tasks:
+            message = f"there is no item to call `{name}` with, and a job needs at least one"
+            raise InvalidArgument(message, hint="skip the map when the list is empty", field="rows", reason="USAGE")
 
         spec.env[CALLS_VARIABLE] = sizes.encode(counts)
         add_arguments(client, spec, tasks, self.options, chunks=chunksize > 1)
