@@ -190,6 +190,11 @@ def test_editable_installs_are_sent_as_code(client: millgrid.DevClient, caches: 
     assert file.endswith("/work/millgrid_env/beta/__init__.py"), "of the task, and not of this machine"
 
 
+def test_an_excluded_file_name_hints_at_its_module() -> None:
+    with pytest.raises(millgrid.InvalidArgument, match=r'`exclude=\["on_windows"\]`'):
+        millgrid.Env.current(exclude=["on_windows.py"])
+
+
 def test_what_is_excluded_must_be_there_and_not_be_needed() -> None:
     with pytest.raises(millgrid.InvalidArgument, match="no package `nummpy`"):
         millgrid.Env.current(exclude=["nummpy"])

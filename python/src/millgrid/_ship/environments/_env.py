@@ -73,7 +73,10 @@ class Env:
             for file in files:
                 del own[file]
             if known.pop(normal(name), None) is None and not files and normal(name) not in absent:
-                raise refuse("exclude", f"there is no package `{name}` here")
+                module = _top_level(os.path.basename(name.rstrip("/")))
+                is_own = module in map(_top_level, own)
+                hint = f'name your module as you import it: `exclude=["{module}"]`' if is_own else ""
+                raise refuse("exclude", f"there is no package `{name}` here", hint)
         if not is_linux:
             known = {name: one for name, one in known.items() if not _platforms.NOT_FOR_LINUX.fullmatch(name)}
             needed = _platforms.conditional_requirements(known)
