@@ -72,6 +72,7 @@ def test_a_placeholder_without_a_value_names_its_cause(client: millgrid.DevClien
         (lambda: remote.map([["a"]]), "can't take the value of the argument `name`"),
         (lambda: remote.map(["a", "b"], chunksize=2), "`chunksize` is 2"),
         (lambda: misspelt.map(["a"]), r"`{file}` in `data/{file}` is not an argument.*\n.*\(`name`\)"),
+        (lambda: remote.with_options(inputs={"in": "s3://dev/{name}"}).map(["x" * 81]), "at most 80 characters"),
         (lambda: misspelt.submit("a").result(60), "is not an argument"),
         (lambda: flow.map(misspelt, ["a"]), "is not an argument"),
         (lambda: flow.map(remote, ["a", "b"], chunksize=2), "`chunksize` is 2"),

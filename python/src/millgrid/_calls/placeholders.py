@@ -1,4 +1,4 @@
-"""Says why a placeholder in a local input of calls has no value."""
+"""Says why a placeholder in an input of calls has no value."""
 
 from __future__ import annotations
 
@@ -7,31 +7,46 @@ from pathlib import PurePath
 from typing import Any
 
 from .._errors import InvalidArgument
-from .._ship._files import Inputs, check_inputs, is_per_task
+from .._ship._files import Inputs, check_inputs, has_scheme, is_local
 from .._syntax._grammar import placeholders, refuse
 from .._syntax._sweeps import BUILT_IN
 from .parameters import MAX_ARGUMENTS, MAX_CHARACTERS, Parameters
 
 
 class Placeholders:
-    """The placeholders in the local inputs of a function that stand for its arguments."""
+    """The placeholders in the inputs of a function that stand for its arguments."""
 
     def __init__(self, function: Callable[..., Any], inputs: Inputs) -> None:
         self._function = function
         #: The place of each in the words of an error, by the argument's name.
-        self._places = {
-            placeholder.removeprefix("row."): f"`{{{placeholder}}}` in `{source}`"
-            for _, source in check_inputs(inputs)
-            if is_per_task(source)
-            for placeholder in placeholders(source)
-            if placeholder not in BUILT_IN
-        }
+        self._places: dict[str, str] = {}
+        self._local: set[str] = set()
+        self._filled: set[str] = set()
+        self._first_refusals: dict[str, InvalidArgument] = {}
+
+        for _, source in check_inputs(inputs):
+            for placeholder in placeholders(source):
+                if placeholder not in BUILT_IN and not is_local(source):
+                    name = placeholder.removeprefix("row.")
+                    self._places[name] = f"`{{{placeholder}}}` in `{source}`"
+                    if not has_scheme(source):
+                        self._local.add(name)
 
     def check(self, row: Mapping[str, object], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
-        """Raises `InvalidArgument` unless the row of this call has a value for each placeholder."""
+        """Raises `InvalidArgument` if the row of this call lacks a value for a local input."""
         for name in self._places:
-            if name not in row:
-                raise self._refusal(name, Parameters(self._function).by_name(args, kwargs))
+            if name in row:
+                self._filled.add(name)
+            elif name not in self._first_refusals:
+                self._first_refusals[name] = self._refusal(name, Parameters(self._function).by_name(args, kwargs))
+                if name in self._local:
+                    raise self._first_refusals[name]
+
+    def finish(self) -> None:
+        """Raises `InvalidArgument` if no call had a value for a remote input. If some had, only the others fail."""
+        for name, refusal in self._first_refusals.items():
+            if name not in self._filled:
+                raise refusal
 
     def refuse_in_chunks(self, chunksize: int) -> None:
         """Raises `InvalidArgument` if there is a placeholder, and tasks have several calls."""

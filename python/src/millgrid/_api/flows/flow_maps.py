@@ -65,6 +65,7 @@ def add_map(
         spec = step.spec(division)
         spec.env[CALLS_VARIABLE] = sizes.encode(counts)
 
+    step.placeholders.finish()
     arguments.add(flow._client, spec, rows, step.options, chunks=size > 1)
     job = cast(FlowMap[Any], flow._add(spec, step.edges(), FlowMap))
     job._division = division

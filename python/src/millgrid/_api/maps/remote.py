@@ -239,6 +239,7 @@ class RemoteFunction(Generic[P, T]):
             tasks.append(TaskArguments.of(shared, pickled, row, chunks=chunksize > 1))
             counts.append(len(chunk))
 
+        placeholders.finish()
         if not tasks:
             message = f"there is no item to call `{name}` with, and a job needs at least one"
             raise InvalidArgument(message, hint="skip the map when the list is empty", field="rows", reason="USAGE")
