@@ -42,7 +42,12 @@ mod tests {
 
     #[test]
     fn the_packages_files_are_named_once_by_their_meaning() {
-        let parts = ["call.function", "call.head", "data.csv", "millgrid_ship.zip"];
+        let parts = [
+            "call.function",
+            "call.head",
+            "data.csv",
+            "millgrid_ship.zip",
+        ];
         let parts = parts.map(|path| format!("the input `{path}`"));
 
         assert_eq!(
