@@ -165,6 +165,12 @@ class AgingGrid:
         self._stop(name)
         self._start(name)
         self.await_service(name)
+        until(lambda: all(map(self._reaches_all, COORDINATORS)), lambda: f"a coordinator doesn't reach {name}")
+
+    def _reaches_all(self, name: str) -> bool:
+        """A wrong clock fails new handshakes, so only the connections that are open before it is set can relay calls."""
+        status = self.admin.attempt(f"cluster status -o json --endpoint {self.endpoints[name]}")
+        return bool(status.stdout) and all(member["reachable"] for member in json.loads(status.stdout)["members"])
 
     def await_service(self, name: str) -> None:
         """Waits until a coordinator takes a new connection, and answers with the leader's help."""
