@@ -20,6 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const HOSTS: [&str; 4] = ["host1", "host2", "host3", "host4"];
 /// Two ranks on each of the first three hosts.
 const SIX_RANKS: &str = "size 6 ranks 15 hosts 12 steps 0\n";
+/// Slurm's own `srun`, which `bench peers` installs, would come before the node's on the PATH.
+const HIDE_SLURM: &str = "[ ! -e /usr/bin/srun ] || mount --bind /dev/null /usr/bin/srun";
 /// Fills a layer with a shell, the C library and Open MPI.
 const LAYER: &str = r#"
     tools='/usr/bin/sh /usr/bin/cat /usr/bin/env /usr/bin/uname /usr/bin/mpirun /usr/bin/mpiexec /usr/bin/orted'
@@ -98,7 +100,7 @@ impl ThreeWorkers {
             self.shared
         );
         let prelude = format!(
-            "{}\nexec unshare --uts sh -c 'hostname {host}; exec \"$@\"' sh \"$@\"",
+            "{HIDE_SLURM}\n{}\nexec unshare --uts sh -c 'hostname {host}; exec \"$@\"' sh \"$@\"",
             self.prelude
         );
         let machine = self.network.on(host, || {
