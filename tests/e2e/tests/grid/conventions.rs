@@ -60,6 +60,7 @@ role ls
 secret ls
 schedule set s$N --cron @yearly -- true
 schedule ls
+storage
 folders";
 
 /// Verbs that call no coordinator, that only a task may call, that need a token, or whose purpose is to report an outage;
@@ -95,9 +96,7 @@ fn uses(grid: &Grid, round: usize) -> Vec<Vec<String>> {
         .collect()
 }
 
-#[test]
-fn every_verb_works_at_a_follower_and_through_a_failover_with_one_notice_at_most() {
-    let grid = start();
+fn assert_every_verb_is_known(grid: &Grid) {
     let help = grid.millgrid(["--help", "--all"]).ok().stdout;
     let listed = help
         .lines()
@@ -114,7 +113,11 @@ fn every_verb_works_at_a_follower_and_through_a_failover_with_one_notice_at_most
             .chain(OTHERS.split(' '));
         assert!(known.any(|known| known == verb), "add a use of `{verb}`");
     }
+}
 
+#[test]
+fn every_verb_works_at_a_follower_and_through_a_failover_with_one_notice_at_most() {
+    let grid = start();
     let leader = grid.leader();
     let follower = if leader == "c1" { "c2" } else { "c1" };
     let endpoint = format!(
@@ -181,6 +184,8 @@ fn every_verb_works_at_a_follower_and_through_a_failover_with_one_notice_at_most
 #[test]
 fn no_verb_minds_a_closed_pipe_or_sends_escapes_into_an_open_one() {
     let grid = start();
+    assert_every_verb_is_known(&grid);
+
     let local = [
         "--help",
         "version",
