@@ -130,7 +130,9 @@ impl Trial {
     }
 
     pub fn merge_failed_sweep(&mut self) -> Option<bool> {
-        let source = self.pick_job(|job| job.sweep().is_some() && job.has_task_in("failed"))?;
+        let source = self.pick_job(|job| {
+            job.sweep().is_some() && job.has_task_in("failed") && !job.has_lost_results()
+        })?;
         Some(self.merge(source, "--after").has_task_in("skipped"))
     }
 

@@ -181,8 +181,13 @@ impl Job {
 
     /// Whether the job has results, and all of them are where they were published.
     pub fn has_intact_results(&self) -> bool {
+        !self.files(Listing::Results).is_empty() && !self.has_lost_results()
+    }
+
+    /// Whether a clean or a restore may have taken a result, so that the grid can refuse a job that reads it.
+    pub fn has_lost_results(&self) -> bool {
         let files = self.files(Listing::Results);
-        !files.is_empty() && files.values().all(|file| file.storage == Storage::Intact)
+        files.values().any(|file| file.storage != Storage::Intact)
     }
 
     /// The revisions with results that must still exist.
