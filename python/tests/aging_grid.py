@@ -165,10 +165,11 @@ class AgingGrid:
         self._stop(name)
         self._start(name)
         self.await_service(name)
+
+        # A wrong clock fails new handshakes, so the relays must connect before a test sets one.
         until(lambda: all(map(self._reaches_all, COORDINATORS)), lambda: f"a coordinator doesn't reach {name}")
 
     def _reaches_all(self, name: str) -> bool:
-        """A wrong clock fails new handshakes, so only the connections that are open before it is set can relay calls."""
         status = self.admin.attempt(f"cluster status -o json --endpoint {self.endpoints[name]}")
         return bool(status.stdout) and all(member["reachable"] for member in json.loads(status.stdout)["members"])
 
