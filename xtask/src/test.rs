@@ -35,6 +35,7 @@ use std::{process::ExitCode, time::Duration};
 use anyhow::{bail, ensure};
 
 use self::{
+    schedule::Suite,
     step_context::StepContext,
     steps::{QUICK, SOAK, STEPS, TestStep},
     tally::Tally,
@@ -77,7 +78,7 @@ pub fn run(
     schedule::run(
         workspace,
         interrupt,
-        "test",
+        Suite::TEST,
         &steps,
         options.filter.as_deref(),
     )
@@ -93,7 +94,7 @@ pub fn soak(
     schedule::run(
         workspace,
         interrupt,
-        "soak",
+        Suite::SOAK,
         &select(SOAK, only, filter.is_some())?,
         filter,
     )
@@ -117,6 +118,7 @@ pub fn day(workspace: &Workspace, interrupt: &Interrupt, options: Day) -> anyhow
         interrupt,
         step: "day",
         logs: &logs,
+        time_limit: Suite::SOAK.time_limit,
         filter: None,
         build: None,
         times: &StepTimes::default(),

@@ -36,12 +36,15 @@ const SOAK_PROCESSES: Concurrency = Concurrency {
     max: 3,
 };
 
+/// The seconds after which a test counts as hung.
+const HANG_LIMIT: &[&str] = &["-o", "faulthandler_timeout=1800"];
+/// The story of `aws check` can take over half an hour.
+const SOAK_HANG_LIMIT: &[&str] = &["-o", "faulthandler_timeout=3600"];
+
 /// Options of pytest. A test that hangs ends the run with the stacks of all threads. The tests with machines begin first,
 /// since they take longest.
 const OPTIONS: &[&str] = &[
     "-q",
-    "-o",
-    "faulthandler_timeout=1800",
     "-o",
     "faulthandler_exit_on_timeout=true",
     "--dist=loadfile",
@@ -56,7 +59,7 @@ pub fn run(context: &StepContext) -> anyhow::Result<Tally> {
     pytest::run(
         context,
         &mut emulator(context)?,
-        &[OPTIONS, &["-n", &PROCESSES.here().to_string()]].concat(),
+        &[OPTIONS, HANG_LIMIT, &["-n", &PROCESSES.here().to_string()]].concat(),
     )
 }
 
@@ -73,6 +76,7 @@ pub fn soak(context: &StepContext) -> anyhow::Result<Tally> {
         &mut python,
         &[
             OPTIONS,
+            SOAK_HANG_LIMIT,
             &["-n", &SOAK_PROCESSES.here().to_string(), "-m", "soak"],
         ]
         .concat(),

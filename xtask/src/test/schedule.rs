@@ -30,16 +30,38 @@ const SLOW_TEST: Duration = Duration::from_secs(1);
 /// The name and tally of each step that has run.
 type StepResults = Vec<(&'static str, Tally)>;
 
-/// Builds if a step needs it, runs the steps and prints their sum. `command` names the directory of the logs.
+/// What differs between the runs of `test` and `soak`, apart from their steps.
+#[derive(Debug, Clone, Copy)]
+pub struct Suite {
+    /// The directory of the logs.
+    pub name: &'static str,
+    /// The time after which a step's command counts as hung.
+    pub time_limit: Duration,
+}
+
+impl Suite {
+    /// The limit is far above the longest command of any step.
+    pub const TEST: Self = Self {
+        name: "test",
+        time_limit: Duration::from_secs(70 * 60),
+    };
+    /// On two slow cores, the tests of `infrastructure` take hours.
+    pub const SOAK: Self = Self {
+        name: "soak",
+        time_limit: Duration::from_secs(4 * 60 * 60),
+    };
+}
+
+/// Builds if a step needs it, runs the steps and prints their sum.
 pub fn run(
     workspace: &Workspace,
     interrupt: &Interrupt,
-    command: &str,
+    suite: Suite,
     steps: &[&TestStep],
     filter: Option<&str>,
 ) -> anyhow::Result<ExitCode> {
     let start = Instant::now();
-    let logs = workspace.cache("logs").join(command);
+    let logs = workspace.cache("logs").join(suite.name);
     fs::create_dir_all(&logs).with_context(|| format!("can't create {}", logs.display()))?;
     let packages: Vec<_> = steps
         .iter()
@@ -53,6 +75,7 @@ pub fn run(
         interrupt,
         step: "build",
         logs: &logs,
+        time_limit: suite.time_limit,
         filter,
         build: None,
         times: &StepTimes::default(),

@@ -22,9 +22,6 @@ use crate::{
     workspace::Workspace,
 };
 
-/// The time after which a command counts as hung.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(70 * 60);
-
 /// The most lines of a failed command's output that are printed; its log has all.
 const MAX_LINES: usize = 400;
 
@@ -39,6 +36,8 @@ pub struct StepContext<'a> {
     pub step: &'a str,
     /// The directory for the output of commands.
     pub logs: &'a Path,
+    /// The time after which a command counts as hung.
+    pub time_limit: Duration,
     /// A filter on the names of tests.
     pub filter: Option<&'a str>,
     /// The finished build; `None` for the steps that run beside it.
@@ -183,7 +182,7 @@ impl StepContext<'_> {
 
     /// Runs a command with its output in a log of this name.
     pub fn logged(&self, name: &str, command: &mut Command) -> anyhow::Result<(Ended, String)> {
-        process::run_into(command, &self.log(name), COMMAND_TIMEOUT, self.interrupt)
+        process::run_into(command, &self.log(name), self.time_limit, self.interrupt)
     }
 
     /// Prints the end of a failed command's output.
@@ -251,6 +250,7 @@ mod tests {
                 interrupt,
                 step: "test",
                 logs,
+                time_limit: Duration::from_secs(60),
                 filter,
                 build: None,
                 times: &StepTimes::default(),
