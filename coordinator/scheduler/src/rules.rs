@@ -201,6 +201,8 @@ pub enum Feature {
     SteadyTrials,
     /// The end of an attempt has the durations of its phases, what it waited for, and its mapped files.
     Profiles,
+    /// A job without workers may keep its part of the limits while a pool grows for it.
+    LimitsForPools,
 }
 
 impl Feature {
@@ -272,7 +274,11 @@ impl Feature {
             | Self::CurrentDescriptions
             | Self::FallbackGroups
             | Self::LastingCordons => 12,
-            Self::Reruns | Self::ThrottledStarts | Self::SteadyTrials | Self::Profiles => 13,
+            Self::Reruns
+            | Self::ThrottledStarts
+            | Self::SteadyTrials
+            | Self::Profiles
+            | Self::LimitsForPools => 13,
         }
     }
 }

@@ -149,6 +149,9 @@ pub(super) fn run(context: &StepContext) -> anyhow::Result<Tally> {
     tally += check(context, "a driver whose child is archived", |simulator| {
         holds(simulator, &["--scenario", "shared-grid", "--seed", "33"])
     });
+    tally += check(context, "a full pool and a full queue", |simulator| {
+        holds(simulator, &["--scenario", "shared-grid", "--seed", "62"])
+    });
     tally += side_by_side(
         SIMULATORS.here(),
         SCENARIOS.into_iter(),

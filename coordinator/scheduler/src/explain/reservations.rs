@@ -64,7 +64,7 @@ impl State {
     pub(super) fn remark_on_reservation(&self, id: u64) -> Option<String> {
         let start = self.expected_start(id)?;
         Some(if !start.is_known() {
-            "; it has a reservation, but others may use the room while an older reservation or a task whose end is unknown is in its way"
+            "; it has a reservation, but others may use the room while it waits for an older reservation, a slow pool or a task whose end is unknown"
                 .to_owned()
         } else if start.is_certain && start.due_ms > self.time_ms {
             format!(

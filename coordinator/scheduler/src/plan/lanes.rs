@@ -342,7 +342,12 @@ impl<'s> Planner<'s> {
     }
 
     pub(super) fn is_served_before(&self, one: &Bucket, other: &Bucket) -> bool {
-        self.rank(&one.queue, self.queue(one)) < self.rank(&other.queue, self.queue(other))
+        self.is_queue_served_before(&one.queue, &other.queue)
+    }
+
+    pub(super) fn is_queue_served_before(&self, one: &str, other: &str) -> bool {
+        let queues = &self.state.queues;
+        self.rank(one, &queues[one]) < self.rank(other, &queues[other])
     }
 
     fn rank(&self, name: &str, queue: &Queue) -> Rank {

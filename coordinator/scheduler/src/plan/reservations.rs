@@ -1,6 +1,7 @@
 //! Reservations in a plan. A job that can't start in its turn reserves what it waits for: a part of a limit (module
 //! `allowance`), or workers and places in a pool (module `choice`), for which other machines may have to stop (module
 //! `shared_limit`). Every plan estimates its start anew (module `start`), and decides who may use the room meanwhile (module `access`).
+//! Module `overtaken` has the jobs for which a limit and a worker are never free together.
 //!
 //! A new reservation binds only the jobs that its plan serves later. It enters the log once one of them wants the room, and
 //! from then on binds them whatever their fair share.
@@ -9,6 +10,7 @@ mod access;
 mod allowance;
 mod candidate;
 mod choice;
+mod overtaken;
 mod shared_limit;
 mod start;
 
@@ -55,6 +57,10 @@ pub(super) struct PlannedReservation<'s> {
     pub grown: Option<u32>,
     clock: Clock,
     stage: Stage,
+    /// The last stage that is reserved. It lies beyond `stage` while later jobs use the job's part of a limit.
+    reach: Stage,
+    /// The reservation was made so that a pool can grow for the job, and keeps the limits only for a short time.
+    is_for_pool: bool,
     is_stored: bool,
     /// Whether a new reservation is worth an entry in the log.
     matters: Cell<bool>,
@@ -92,6 +98,7 @@ impl PlannedReservation<'_> {
             pool: site.pool.to_owned(),
             zone: site.zone.to_owned(),
             is_clearing: self.choice.is_clearing,
+            is_for_pool: self.is_for_pool,
         }
     }
 }
@@ -152,12 +159,12 @@ impl<'s> Planner<'s> {
         };
 
         let clock = self.clock(&holder, stored.since_ms);
-        let choice = match stage {
-            Stage::Restart => self.stay(&holder, &clock, stored),
+        let (reach, choice) = match stage {
+            Stage::Restart => (stage, self.stay(&holder, &clock, stored)),
             Stage::Quota | Stage::Queue | Stage::Licenses => {
-                Choice::without_workers(self.start_within_limits(&holder, stage, &clock))
+                self.await_limit(&holder, stage, &clock, stored)
             }
-            Stage::Workers => self.choose_again(&holder, &clock, stored)?,
+            Stage::Workers => (stage, self.choose_again(&holder, &clock, stored)?),
         };
 
         Some(PlannedReservation {
@@ -166,9 +173,47 @@ impl<'s> Planner<'s> {
             grown: stored.grown,
             clock,
             stage,
+            reach,
+            is_for_pool: stored.is_for_pool,
             is_stored: true,
             matters: Cell::new(true),
         })
+    }
+
+    /// The reach and the room of a stored reservation whose job waits for a limit. Tasks that use its part of the limit
+    /// meanwhile cost it nothing else, or the limit and the rest could be taken from it by turns for ever.
+    fn await_limit(
+        &mut self,
+        holder: &Contender<'s>,
+        stage: Stage,
+        clock: &Clock,
+        stored: &Reservation,
+    ) -> (Stage, Choice) {
+        let has_workers = !is_only_of_limits(stored);
+        let ends = self.ends_within_limits(holder, clock);
+        let reach = if !self.keeps_ages() {
+            stage
+        } else if has_workers {
+            self.stage_before_lending(holder, 0, &ends)
+        } else if self.has_workers_for(holder) {
+            self.stage_before_lending(holder, clock.since_ms, &ends)
+        } else {
+            stage
+        };
+        let start = self.start_within_limits(holder, stage..=reach, clock, ends);
+
+        if reach == Stage::Workers
+            && has_workers
+            && let Some(choice) = self.choose_again(holder, clock, stored)
+        {
+            return (reach, choice.after(start));
+        }
+        (reach, Choice::without_workers(start))
+    }
+
+    fn has_workers_for(&self, holder: &Contender) -> bool {
+        let mut workers = self.workers.iter();
+        workers.any(|worker| worker.is_reservable_for(holder.requirements))
     }
 
     /// The head for which a reservation was made, if it still has a task that this plan may grant.
@@ -193,7 +238,7 @@ impl<'s> Planner<'s> {
 
         let must_stay =
             self.reserving.is_resumed || stored.sessions.iter().any(|id| self.is_reconnecting(*id));
-        if must_stay {
+        if must_stay && !(stored.is_for_pool && is_only_of_limits(stored)) {
             return Some(self.stay(holder, clock, stored));
         }
 
@@ -209,15 +254,16 @@ impl<'s> Planner<'s> {
         clock: &Clock,
         stored: &Reservation,
     ) -> Option<Choice> {
-        let is_of_limit = stored.sessions.is_empty() && stored.pool.is_empty();
-        if is_of_limit {
-            // The job has got its part of a limit, and keeps it while its machine boots.
-            if !self.pool_grows_for(holder) {
-                return None;
+        if is_only_of_limits(stored) {
+            if stored.is_for_pool {
+                return self.limits_until_boot(holder, clock);
             }
-            return Some(Choice::without_workers(
-                clock.end(clock.now_ms, NO_TIME_LIMIT),
-            ));
+
+            // The job has waited for its part of a limit, and keeps it while its machine boots.
+            let start = clock.end(clock.now_ms, NO_TIME_LIMIT);
+            return self
+                .pool_grows_for(holder)
+                .then(|| Choice::without_workers(start));
         }
 
         // A silent worker may come back, so a multi-node job keeps the workers that it has gathered.
@@ -308,25 +354,12 @@ impl<'s> Planner<'s> {
         }
 
         let stage = self.stage(&holder)?;
-        if !self.could_be_overtaken(&holder, stage) {
-            return None;
-        }
-
-        let sites = self.sites_to_reserve(&holder, stage, &earlier, offered)?;
-        self.count_try(&holder);
-
         let clock = self.clock(&holder, self.state.time_ms);
-        let choice = if stage == Stage::Workers {
-            self.choose(&holder, &clock, &sites, None)?
-        } else {
-            Choice::without_workers(self.start_within_limits(&holder, stage, &clock))
-        };
-
-        // Beside an earlier job of the queue whose start is known, only a near start is worth draining more workers.
-        if !clock.is_near(&choice.start) && shares_site_with_known_start(&choice, &sites, &earlier)
-        {
-            return None;
-        }
+        let first = self.choose_first(&holder, stage, &clock, &earlier, offered);
+        let is_overtaken = first.is_none();
+        let choice =
+            first.or_else(|| self.choose_if_overtaken(&holder, stage, &clock, &earlier))?;
+        let reach = if is_overtaken { Stage::Workers } else { stage };
 
         // Pools act on the stored reservations, so the first job in line that depends on them doesn't wait for a contest.
         let depends_on_pools = holder.is_multi_node() || choice.limit_room.is_some();
@@ -338,9 +371,41 @@ impl<'s> Planner<'s> {
             grown,
             clock,
             stage,
+            reach,
+            is_for_pool: is_overtaken && stage == Stage::Workers,
             is_stored: false,
             matters: Cell::new(has_launch || is_first_in_line),
         })
+    }
+
+    /// The room of a new reservation, for a job whose room other tasks could take bit by bit.
+    fn choose_first(
+        &mut self,
+        holder: &Contender<'s>,
+        stage: Stage,
+        clock: &Clock,
+        earlier: &[Rc<PlannedReservation>],
+        offered: Option<SiteName<'s>>,
+    ) -> Option<Choice> {
+        if !self.could_be_overtaken(holder, stage) {
+            return None;
+        }
+
+        let sites = self.sites_to_reserve(holder, stage, earlier, offered)?;
+        self.count_try(holder);
+
+        let choice = if stage == Stage::Workers {
+            self.choose(holder, clock, &sites, None)?
+        } else {
+            let ends = self.ends_within_limits(holder, clock);
+            Choice::without_workers(self.start_within_limits(holder, stage..=stage, clock, ends))
+        };
+
+        // Beside an earlier job of the queue whose start is known, only a near start is worth draining more workers.
+        if !clock.is_near(&choice.start) && shares_site_with_known_start(&choice, &sites, earlier) {
+            return None;
+        }
+        Some(choice)
     }
 
     /// The reservations of the jobs that come before this one in its queue.
@@ -391,9 +456,7 @@ impl<'s> Planner<'s> {
         }
 
         // Any task, and even an idle machine, can keep the CPUs of a shared limit.
-        let mut workers = self.workers.iter();
-        !workers.any(|worker| worker.is_reservable_for(requirements))
-            && self.site_behind_limit(holder).is_some()
+        !self.has_workers_for(holder) && self.site_behind_limit(holder).is_some()
     }
 
     /// The sites in which a job may reserve, or `None` if it is to reserve nothing. A job that waits for a limit needs no site
@@ -571,6 +634,10 @@ impl<'s> Planner<'s> {
             }
         }
     }
+}
+
+fn is_only_of_limits(stored: &Reservation) -> bool {
+    stored.sessions.is_empty() && stored.pool.is_empty()
 }
 
 /// Whether some queued task needs less than every alternative of these requirements, in at least one resource. Otherwise the

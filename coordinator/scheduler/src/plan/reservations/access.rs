@@ -423,25 +423,25 @@ impl<'s> Planner<'s> {
         }
     }
 
-    /// The jobs that tasks on the reserved workers may be waiting for, by the job of those tasks. For a reservation without
-    /// workers, the tasks are those that use the awaited limit.
+    /// The jobs that tasks on the reserved workers, or tasks that use the awaited limit, may be waiting for, by the job of
+    /// those tasks.
     fn children_in_the_way(
         &self,
         reservation: &PlannedReservation,
     ) -> BTreeMap<u64, BTreeSet<u64>> {
-        let reserved_sessions = &reservation.choice.sessions;
-        let is_of_limit = reserved_sessions.is_empty();
+        let is_reserved = |id: &u64| reservation.choice.sessions.binary_search(id).is_ok();
+        let awaits_limit = reservation.stage.is_limit();
         let tasks = self
             .state
             .sessions
             .iter()
-            .filter(|(id, _)| is_of_limit || reserved_sessions.binary_search(id).is_ok())
-            .flat_map(|(_, session)| session.holds.leases());
+            .filter(|(id, _)| awaits_limit || is_reserved(id))
+            .flat_map(|(id, session)| session.holds.leases().iter().map(move |task| (id, task)));
 
         let mut by_parent = BTreeMap::<u64, BTreeSet<u64>>::new();
-        for &(job_id, ordinal) in tasks {
+        for (session, &(job_id, ordinal)) in tasks {
             let job = self.job(job_id);
-            if is_of_limit && !reservation.stage.is_shared(&reservation.holder, job) {
+            if !is_reserved(session) && !reservation.stage.is_shared(&reservation.holder, job) {
                 continue;
             }
 

@@ -1,6 +1,6 @@
 //! Reserved parts of quotas, queue limits and licenses. Without them, small tasks would take each part as it came free.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use super::{Clock, Contender, PlannedReservation, Start, start::LeaseEnd};
 use crate::{
@@ -15,8 +15,11 @@ use crate::{
 pub(in crate::plan) const UNLIMITED: u64 = u64::MAX;
 /// A look at this many buckets costs one step of a plan's budget.
 const BUCKETS_PER_STEP: usize = 16;
+/// The stages in which a job waits for a limit.
+const LIMITS: [Stage; 3] = [Stage::Quota, Stage::Queue, Stage::Licenses];
 
-/// What a job waits for. It reserves this and all that precedes it, so an owner at quota keeps nothing from other owners.
+/// What a job waits for. It reserves this and all that precedes it, so an owner at quota keeps nothing from other owners,
+/// unless its later jobs have taken the job's part of the quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     /// The end of its failed attempt, which still has its part of the limits.
@@ -28,6 +31,10 @@ pub(super) enum Stage {
 }
 
 impl Stage {
+    pub fn is_limit(self) -> bool {
+        LIMITS.contains(&self)
+    }
+
     /// Whether the tasks of another job count against the limit that a job waits for.
     pub fn is_shared(self, holder: &Contender, other: &Job) -> bool {
         let in_queue = *other.settings.queue == *holder.queue();
@@ -40,6 +47,11 @@ impl Stage {
             }
             Self::Restart | Self::Workers => false,
         }
+    }
+
+    /// Whether the end of a lease frees some of the limit. An exit has given its licenses back already.
+    fn is_freed_by(self, holder: &Contender, end: &LeaseEnd) -> bool {
+        self.is_shared(holder, end.job) && !(self == Self::Licenses && end.lease.has_exited)
     }
 }
 
@@ -88,18 +100,19 @@ impl LimitUsage<'_> {
         }
     }
 
-    /// Counts the end of a lease, for the limit of one stage.
-    fn end_lease(&mut self, stage: Stage, end: &LeaseEnd) {
-        match stage {
-            Stage::Quota => self.by_owner.end(&end.shape(), end.lease.ahead),
-            Stage::Queue => self.by_queue.end(&end.shape(), end.lease.ahead),
-            Stage::Licenses => {
-                for (name, in_use) in &mut self.licenses {
-                    let freed = licenses_per_task(&end.job.settings.requirements, name);
-                    *in_use = in_use.saturating_sub(freed);
-                }
+    /// Counts the end of a lease, if these are the limits of the `holder`.
+    fn end_lease(&mut self, holder: &Contender, end: &LeaseEnd) {
+        if Stage::Quota.is_freed_by(holder, end) {
+            self.by_owner.end(&end.shape(), end.lease.ahead);
+        }
+        if Stage::Queue.is_freed_by(holder, end) {
+            self.by_queue.end(&end.shape(), end.lease.ahead);
+        }
+        if Stage::Licenses.is_freed_by(holder, end) {
+            for (name, in_use) in &mut self.licenses {
+                let freed = licenses_per_task(&end.job.settings.requirements, name);
+                *in_use = in_use.saturating_sub(freed);
             }
-            Stage::Restart | Stage::Workers => {}
         }
     }
 }
@@ -248,7 +261,7 @@ impl<'s> Planner<'s> {
 
             reserved.push(ReservedPart {
                 holder: &reservation.holder,
-                stage: reservation.stage,
+                stage: reservation.reach,
             });
             let tasks_beside = self.capacity_beside(job.owner, job.requirements, shape, &reserved);
             let prevents_start = tasks >= needed && tasks_beside < needed;
@@ -306,10 +319,17 @@ impl<'s> Planner<'s> {
             .expect("a job has a shape")
     }
 
-    /// Whether queued tasks with other requirements could take the part of a limit that a job waits for.
+    /// Whether a quota, a queue limit or a license applies to a job.
+    pub(super) fn is_limited(&self, job: &Contender) -> bool {
+        let mut shapes = job.requirements.shapes.iter();
+        shapes
+            .any(|shape| self.capacity_beside(job.owner, job.requirements, shape, &[]) < UNLIMITED)
+    }
+
+    /// Whether queued tasks with other requirements could take a job's part of the limits up to a stage.
     pub(super) fn shares_limit(&mut self, job: &Contender, stage: Stage) -> bool {
         let ready = &self.state.indexes.ready;
-        self.spend_steps(ready.len() / BUCKETS_PER_STEP);
+        self.spend_steps_on_buckets();
 
         let reserved = [ReservedPart { holder: job, stage }];
         for bucket in ready.keys() {
@@ -329,27 +349,60 @@ impl<'s> Planner<'s> {
         false
     }
 
-    /// The moment at which the limit of a stage allows a job. This looks at every lease.
+    pub(super) fn spend_steps_on_buckets(&mut self) {
+        self.spend_steps(self.state.indexes.ready.len() / BUCKETS_PER_STEP);
+    }
+
+    /// The expected ends of the leases that count against a job's limits. This looks at every lease.
+    pub(super) fn ends_within_limits(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+    ) -> Vec<LeaseEnd<'s>> {
+        let sessions = self.state.sessions.values();
+        sessions
+            .flat_map(|session| self.ends_on(holder, clock, session))
+            .filter(|end| LIMITS.iter().any(|limit| limit.is_freed_by(holder, end)))
+            .collect()
+    }
+
+    /// What a job would wait for without the tasks that other jobs have got since a time, unless these jobs outrank it.
+    pub(super) fn stage_before_lending(
+        &self,
+        holder: &Contender,
+        since_ms: u64,
+        ends: &[LeaseEnd],
+    ) -> Stage {
+        let mut usage = self.limit_usage(holder.owner, holder.requirements);
+        for end in ends {
+            if end.lease.granted_ms < since_ms || end.job_id == holder.job {
+                continue;
+            }
+
+            let borrower = self.contender(end.job_id, &end.job.settings.requirements);
+            if !self.outranks(&borrower, holder) {
+                usage.end_lease(holder, end);
+            }
+        }
+        self.stage_at(holder, &usage)
+    }
+
+    /// The moment at which the limits of these stages allow a job.
     pub(super) fn start_within_limits(
         &self,
         holder: &Contender,
-        stage: Stage,
+        stages: RangeInclusive<Stage>,
         clock: &Clock,
+        mut ends: Vec<LeaseEnd>,
     ) -> Start {
-        let ends = self
-            .state
-            .sessions
-            .values()
-            .flat_map(|session| self.ends_on(holder, clock, session))
-            .filter(|end| stage.is_shared(holder, end.job))
-            // An exit has given its licenses back.
-            .filter(|end| stage != Stage::Licenses || !end.lease.has_exited)
-            .collect();
+        let limits = || LIMITS.iter().filter(|limit| stages.contains(limit));
+        ends.retain(|end| limits().any(|limit| limit.is_freed_by(holder, end)));
 
         let mut usage = self.limit_usage(holder.owner, holder.requirements);
         clock.after(ends, |end| {
-            usage.end_lease(stage, end);
-            self.stage_at(holder, &usage) > stage
+            usage.end_lease(holder, end);
+            let stage = self.stage_at(holder, &usage);
+            limits().all(|limit| stage > *limit)
         })
     }
 }

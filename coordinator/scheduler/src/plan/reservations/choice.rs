@@ -84,6 +84,15 @@ impl Choice {
         self.start.is_known()
     }
 
+    /// The same room, for a job that the limits allow only from a `start`.
+    pub fn after(self, start: Start) -> Self {
+        Self {
+            start: self.start.and(start),
+            awaits_tasks: true,
+            ..self
+        }
+    }
+
     /// The positions of the chosen workers.
     pub fn positions(&self) -> impl Iterator<Item = usize> {
         self.workers.iter().map(|chosen| chosen.position)
@@ -427,13 +436,13 @@ impl<'s> Planner<'s> {
         clock: &Clock,
         worker: &Worker,
     ) -> Option<Candidate> {
-        holder
-            .requirements
-            .shapes
+        let shapes = &holder.requirements.shapes;
+        // The limits allow none while later jobs have the job's part of them.
+        let is_lent = || !shapes.iter().any(|shape| self.is_allowed(holder, shape));
+        shapes
             .iter()
-            .filter(|shape| {
-                shape.fits(&worker.descriptor.capacity) && self.is_allowed(holder, shape)
-            })
+            .filter(|shape| shape.fits(&worker.descriptor.capacity))
+            .filter(|shape| self.is_allowed(holder, shape) || is_lent())
             .map(|shape| {
                 let start = self.start_on(holder, clock, worker, shape);
                 Candidate::on_worker(worker.session, *shape, start)

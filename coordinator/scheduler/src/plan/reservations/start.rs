@@ -86,6 +86,7 @@ impl Start {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaseEnd<'s> {
     at: Start,
+    pub job_id: u64,
     pub job: &'s Job,
     pub lease: &'s Lease,
 }
@@ -233,7 +234,12 @@ impl<'s> Planner<'s> {
         }
         at.awaits_parent = self.awaited_children(job_id, ordinal).next().is_some();
 
-        Some(LeaseEnd { at, job, lease })
+        Some(LeaseEnd {
+            at,
+            job_id,
+            job,
+            lease,
+        })
     }
 
     /// Whether another job's reservation keeps a job from capacity of this shape on a worker.

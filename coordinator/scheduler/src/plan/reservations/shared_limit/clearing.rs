@@ -223,6 +223,8 @@ impl<'s> Planner<'s> {
             grown: head.grown,
             clock,
             stage: Stage::Workers,
+            reach: Stage::Workers,
+            is_for_pool: false,
             is_stored,
             matters: Cell::new(true),
         });
