@@ -141,18 +141,24 @@ impl<'s> Planner<'s> {
             && self.is_limited(holder)
             && !self.has_workers_for(holder)
             && self.shares_limit(holder, Stage::Workers)
+            && self.pool_grows_for(holder)
     }
 
-    /// The room of a job that has its part of the limits and no workers; `None` unless a pool may start some.
+    /// The room of a job that has its part of the limits and no workers; `None` once its next try is due.
     pub(super) fn limits_until_boot(&self, holder: &Contender, clock: &Clock) -> Option<Choice> {
-        let (_, boot_ms) = self.state.pool_that_grows_for(self.job(holder.job))?;
+        // A pool can't grow while it replaces a machine that never joined. That must not bring the next try forward.
+        let growing = self.state.pool_that_grows_for(self.job(holder.job));
+        let boot_ms = match growing {
+            Some((_, boot_ms)) => boot_ms,
+            None => self.state.pools.values().map(|pool| pool.boot_ms).max()?,
+        };
 
         let try_ms = boot_ms.saturating_mul(BOOTS_PER_TRY).max(MIN_TRY_MS);
         let end_ms = clock.since_ms.saturating_add(try_ms);
         let next_ms = clock
             .since_ms
             .saturating_add(try_ms.saturating_mul(TRIES_APART));
-        let start = if clock.now_ms < end_ms {
+        let start = if growing.is_some() && clock.now_ms < end_ms {
             Start {
                 review_ms: Some(end_ms),
                 ..Start::after_boot(clock.now_ms, end_ms - clock.now_ms)
