@@ -12,12 +12,16 @@ use anyhow::Context;
 
 use super::build_apart;
 use crate::{
+    process,
     python::Environment,
     test::{StepContext, Tally, build::TestProgram, libtest},
     tools, wheel,
 };
 
 const TUTORIAL: &str = "the_local_part_of_the_tutorial_does_what_it_shows";
+
+/// The target directory of `cargo install`, which keeps the compiled dependencies between runs.
+const GIT_BUILD: &str = "install-build";
 
 /// Links the system's programs, except for Rust's and an installed Millgrid's, into `system/`.
 const SYSTEM: &str = "mkdir system; cd system; ln -s /usr/bin/* .; rm -f cargo* rust* millgrid*";
@@ -74,12 +78,19 @@ pub fn git(context: &StepContext) -> anyhow::Result<Tally> {
     install
         .arg(prefix.path())
         .args(words.map(|word| if word == "URL" { &url } else { word }));
-    build_apart(
-        context,
-        install.env_remove("MILLGRID_COMMIT"),
-        "install-build",
-    )?;
+
+    clean_own_crates(context)?;
+    build_apart(context, install.env_remove("MILLGRID_COMMIT"), GIT_BUILD)?;
     follow_tutorial(context, "release-git", prefix.path(), &path)
+}
+
+/// Cargo assumes that a git dependency's files never change, so it would reuse what an earlier commit's build scripts made.
+fn clean_own_crates(context: &StepContext) -> anyhow::Result<()> {
+    let workspace = context.workspace;
+    let mut clean = workspace.cargo(["clean", "--locked", "--workspace"]);
+    clean.env("CARGO_TARGET_DIR", workspace.cache(GIT_BUILD));
+    process::output(&mut clean, context.interrupt)?;
+    Ok(())
 }
 
 /// Makes `prefix` a Python environment, and returns a PATH that has its programs and no Rust.
