@@ -242,6 +242,7 @@ fn feature_of_newer_field(command: &Command) -> Option<Feature> {
         Command::RetryTasks(retry) if retry::has_newer_fields(retry) => Feature::OneAdmission,
         Command::RetryTasks(retry) if revisions::has_newer_fields(retry) => Feature::Revisions,
 
+        _ if reservations::keeps_limits_for_pool(command) => Feature::LimitsForPools,
         _ if evictions::clears_shared_limit(command) => Feature::SharedLimitPreemption,
         _ if queues::sets_patience(command) => Feature::Reservations,
         _ if queues::has_newer_fields(command) => Feature::Preemption,

@@ -2,13 +2,23 @@
 
 use std::sync::Arc;
 
-use proto::internal::{ChangeReservations, Reservation, Reserve, reserve};
+use proto::internal::{ChangeReservations, Reservation, Reserve, command::Command, reserve};
 
 use super::Transition;
 use crate::{
     Feature, Outcome, State, job::Job, resources::session::Session,
     sharing::reservations::QueueReservation,
 };
+
+/// Whether a command stores a reservation that is made so that a pool can grow.
+pub(super) fn keeps_limits_for_pool(command: &Command) -> bool {
+    let Command::ChangeReservations(change) = command else {
+        return false;
+    };
+
+    let mut reservations = change.moved.iter().chain(&change.added);
+    reservations.any(|reservation| reservation.is_for_pool)
+}
 
 impl State {
     /// Adds a reservation behind all others, in place of any that its job has.

@@ -82,6 +82,11 @@ impl PlannedReservation<'_> {
         end_ms <= self.choice.start.backfill_ms
     }
 
+    /// Whether the reservation was made so that a pool can grow, and has no worker yet.
+    fn awaits_pool(&self) -> bool {
+        self.is_for_pool && self.choice.sessions.is_empty()
+    }
+
     /// Notes that another task wants the room.
     pub fn contest(&self) {
         self.matters.set(true);
@@ -151,20 +156,21 @@ impl<'s> Planner<'s> {
         let (holder, stage) = if restarts {
             // The nodes of an attempt that is being stopped still count against the limits.
             let holder = self.contender(stored.job_id, &job.settings.requirements);
-            (holder, Stage::Restart)
+            (holder, Some(Stage::Restart))
         } else {
             let head = self.waiting_head(stored)?;
             let holder = self.contender(stored.job_id, head.requirements());
-            (holder, self.stage(&holder)?)
+            (holder, self.stage(&holder))
         };
 
         let clock = self.clock(&holder, stored.since_ms);
         let (reach, choice) = match stage {
-            Stage::Restart => (stage, self.stay(&holder, &clock, stored)),
-            Stage::Quota | Stage::Queue | Stage::Licenses => {
-                self.await_limit(&holder, stage, &clock, stored)
+            Some(Stage::Restart) => (Stage::Restart, self.stay(&holder, &clock, stored)),
+            Some(limit @ (Stage::Quota | Stage::Queue | Stage::Licenses)) => {
+                self.await_limit(&holder, limit, &clock, stored)
             }
-            Stage::Workers => (stage, self.choose_again(&holder, &clock, stored)?),
+            Some(Stage::Workers) => (Stage::Workers, self.choose_again(&holder, &clock, stored)?),
+            None => (Stage::Workers, self.outlast_try(&holder, &clock, stored)?),
         };
 
         Some(PlannedReservation {
@@ -172,7 +178,7 @@ impl<'s> Planner<'s> {
             choice,
             grown: stored.grown,
             clock,
-            stage,
+            stage: stage.unwrap_or(reach),
             reach,
             is_for_pool: stored.is_for_pool,
             is_stored: true,
@@ -189,6 +195,10 @@ impl<'s> Planner<'s> {
         clock: &Clock,
         stored: &Reservation,
     ) -> (Stage, Choice) {
+        if self.is_between_tries(holder, clock, stored) {
+            return (stage, Choice::without_workers(Start::UNKNOWN));
+        }
+
         let has_workers = !is_only_of_limits(stored);
         let ends = self.ends_within_limits(holder, clock);
         let reach = if !self.keeps_ages() {

@@ -3,6 +3,8 @@
 
 use std::rc::Rc;
 
+use proto::internal::Reservation;
+
 use super::{Choice, Clock, Contender, PlannedReservation, Stage, Start};
 use crate::{Feature, plan::Planner, state::indexes::Bucket};
 
@@ -132,7 +134,7 @@ impl<'s> Planner<'s> {
         // Several such jobs could keep a limit idle by turns.
         let is_first = !self.reserving.held.iter().any(|other| {
             let job = self.job(other.holder.job);
-            other.is_for_pool
+            other.awaits_pool()
                 && (Stage::Queue.is_shared(holder, job) || Stage::Licenses.is_shared(holder, job))
         });
 
@@ -170,6 +172,36 @@ impl<'s> Planner<'s> {
             return None;
         };
         Some(Choice::without_workers(start))
+    }
+
+    /// Whether a job has waited in vain for its pool, and lends its part of the limits until its next try.
+    pub(super) fn is_between_tries(
+        &self,
+        holder: &Contender,
+        clock: &Clock,
+        stored: &Reservation,
+    ) -> bool {
+        if !stored.is_for_pool || self.has_workers_for(holder) {
+            return false;
+        }
+
+        let choice = self.limits_until_boot(holder, clock);
+        choice.is_some_and(|choice| !choice.start.is_known())
+    }
+
+    /// The room of a stored reservation whose part of the limits another job keeps for a try; `None` if none does.
+    /// Each try could otherwise begin just as the job has gathered its part, and hand that part to smaller tasks.
+    pub(super) fn outlast_try(
+        &mut self,
+        holder: &Contender<'s>,
+        clock: &Clock,
+        stored: &Reservation,
+    ) -> Option<Choice> {
+        let shapes = holder.requirements.shapes.iter();
+        let mut blockers = shapes.filter_map(|shape| self.allowance_of(holder, shape).blocked_by);
+        let start = blockers.find(|other| other.awaits_pool())?.choice.start;
+
+        Some(self.choose_again(holder, clock, stored)?.after(start))
     }
 
     /// Before rules 9, a stored reservation has neither an age nor a part of the limits of its own.
