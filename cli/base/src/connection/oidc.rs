@@ -3,18 +3,21 @@
 //! The result is an id token whose nonce names the key to be certified. The coordinators verify it, so this side needs no
 //! keys of the provider.
 
-use std::{env, ffi::OsString, fmt::Display};
+use std::{env, ffi::OsString, fmt::Display, iter};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use millgrid_http::Service;
-use openidconnect::{
-    AuthType, AuthUrl, ClientId, ClientSecret, DeviceAuthorizationUrl, EndpointNotSet, EndpointSet,
-    ErrorResponseType, IssuerUrl, JsonWebKeySet, RequestTokenError, Scope, StandardErrorResponse,
-    TokenResponse, TokenUrl,
-    core::{CoreClient, CoreTokenResponse},
+use oauth2::{
+    AuthType, AuthUrl, Client, ClientId, ClientSecret, DeviceAuthorizationUrl, EndpointNotSet,
+    EndpointSet, ErrorResponseType, ExtraTokenFields, RequestTokenError, Scope,
+    StandardErrorResponse, StandardRevocableToken, StandardTokenResponse, TokenUrl,
+    basic::{
+        BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse,
+        BasicTokenType,
+    },
 };
 use proto::v1::IdentityProvider;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     failure::Failure,
@@ -97,7 +100,7 @@ const GOOGLE: &str = "https://accounts.google.com";
 /// The part of a provider's metadata that a login needs: OpenID Connect Discovery 1.0, section 3, and RFC 8628, section 4.
 #[derive(Debug, Deserialize)]
 struct Metadata {
-    issuer: IssuerUrl,
+    issuer: String,
     authorization_endpoint: AuthUrl,
     token_endpoint: TokenUrl,
     device_authorization_endpoint: Option<DeviceAuthorizationUrl>,
@@ -107,13 +110,36 @@ struct Metadata {
     token_endpoint_auth_methods_supported: Vec<String>,
 }
 
+/// What OpenID Connect adds to OAuth's response with a token: OpenID Connect Core 1.0, section 3.1.3.3.
+#[derive(Debug, Clone, Deserialize, Serialize)]
+struct IdTokenField {
+    id_token: Option<String>,
+}
+
+impl ExtraTokenFields for IdTokenField {}
+
+type IdTokenResponse = StandardTokenResponse<IdTokenField, BasicTokenType>;
+
+/// A client with the endpoints for authorization and for tokens.
+type LoginClient = Client<
+    BasicErrorResponse,
+    IdTokenResponse,
+    BasicTokenIntrospectionResponse,
+    StandardRevocableToken,
+    BasicRevocationErrorResponse,
+    EndpointSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointSet,
+>;
+
 /// A sign-in in progress.
 struct Login<'a> {
     service: Service,
-    /// A client with the endpoints for authorization and for tokens.
-    client: CoreClient<EndpointSet, EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointSet>,
+    client: LoginClient,
     device_endpoint: Option<DeviceAuthorizationUrl>,
-    /// The scopes to request besides `openid`.
+    /// The scopes to request. Without `openid`, the provider issues no ID token.
     scopes: Vec<Scope>,
     provider: &'a IdentityProvider,
     nonce: &'a str,
@@ -140,10 +166,10 @@ impl<'a> Login<'a> {
             issuer.trim_end_matches('/')
         );
         let metadata: Metadata = service.get(&url).await?.succeeded()?.json()?;
-        if metadata.issuer.as_str() != issuer {
+        if metadata.issuer != issuer {
             let message = format!(
                 "`{issuer}` reports its issuer as `{}`: it isn't the provider that the grid trusts",
-                metadata.issuer.as_str()
+                metadata.issuer
             );
             return Err(Failure::denied(message).hint(
                 "the issuer in the coordinator configuration must match the provider's exactly",
@@ -155,27 +181,22 @@ impl<'a> Login<'a> {
             .token_endpoint_auth_methods_supported
             .iter()
             .any(|one| one == "client_secret_post");
-        let mut client = CoreClient::new(
-            ClientId::new(provider.client_id.clone()),
-            metadata.issuer,
-            JsonWebKeySet::default(),
-        )
-        .set_auth_uri(metadata.authorization_endpoint)
-        .set_token_uri(metadata.token_endpoint)
-        .set_auth_type(if takes_form {
-            AuthType::RequestBody
-        } else {
-            AuthType::BasicAuth
-        });
+        let mut client = Client::new(ClientId::new(provider.client_id.clone()))
+            .set_auth_uri(metadata.authorization_endpoint)
+            .set_token_uri(metadata.token_endpoint)
+            .set_auth_type(if takes_form {
+                AuthType::RequestBody
+            } else {
+                AuthType::BasicAuth
+            });
         if !provider.client_secret.is_empty() {
             client = client.set_client_secret(ClientSecret::new(provider.client_secret.clone()));
         }
         let is_wanted =
             |scope: &String| scope == "groups" || (scope == "email" && issuer == GOOGLE);
-        let scopes = metadata
-            .scopes_supported
-            .into_iter()
-            .filter(is_wanted)
+        let further_scopes = metadata.scopes_supported.into_iter().filter(is_wanted);
+        let scopes = iter::once("openid".to_owned())
+            .chain(further_scopes)
             .map(Scope::new)
             .collect();
         let device_endpoint = metadata.device_authorization_endpoint;
@@ -191,12 +212,13 @@ impl<'a> Login<'a> {
     }
 }
 
-fn id_token_of(response: &CoreTokenResponse) -> Result<String, Failure> {
+fn id_token_of(response: &IdTokenResponse) -> Result<String, Failure> {
     let missing = || OAuthError {
         error: "no id token".to_owned(),
         error_description: String::new(),
     };
-    Ok(response.id_token().ok_or_else(missing)?.to_string())
+    let id_token = response.extra_fields().id_token.clone();
+    Ok(id_token.ok_or_else(missing)?)
 }
 
 /// Whether a token is good for our key; who has signed it is the coordinators' business.

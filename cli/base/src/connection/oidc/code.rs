@@ -17,10 +17,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use openidconnect::{
-    AuthorizationCode, CsrfToken, HttpRequest, Nonce, PkceCodeChallenge, RedirectUrl,
-    core::CoreAuthenticationFlow,
-};
+use oauth2::{AuthorizationCode, CsrfToken, HttpRequest, PkceCodeChallenge, RedirectUrl};
 use tokio::{
     net::{TcpListener, TcpStream},
     process::Command,
@@ -61,13 +58,9 @@ pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failu
         .clone()
         .set_redirect_uri(RedirectUrl::new(redirect).expect("an address and a path are a URL"));
     let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
-    let nonce = Nonce::new(login.nonce.to_owned());
-    let request = client.authorize_url(
-        CoreAuthenticationFlow::AuthorizationCode,
-        CsrfToken::new_random,
-        || nonce,
-    );
-    let (url, state, _) = request
+    let (url, state) = client
+        .authorize_url(CsrfToken::new_random)
+        .add_extra_param("nonce", login.nonce)
         .add_scopes(login.scopes.clone())
         .set_pkce_challenge(challenge)
         .url();

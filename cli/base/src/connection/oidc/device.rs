@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use openidconnect::{
-    DeviceAuthorizationUrl, HttpRequest, RequestTokenError, core::CoreDeviceAuthorizationResponse,
+use oauth2::{
+    DeviceAuthorizationUrl, HttpRequest, RequestTokenError, StandardDeviceAuthorizationResponse,
 };
 use tokio::time::sleep;
 
@@ -30,7 +30,7 @@ pub async fn token(
         .exchange_device_code()
         .add_scopes(login.scopes.clone())
         .add_extra_param("nonce", login.nonce);
-    let code: CoreDeviceAuthorizationResponse = match request.request_async(&http).await {
+    let code: StandardDeviceAuthorizationResponse = match request.request_async(&http).await {
         Ok(code) => code,
         Err(RequestTokenError::Request(error)) => return Err(error.into()),
         Err(_) => return Ok(None),
