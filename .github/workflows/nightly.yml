@@ -27,6 +27,7 @@ jobs:
           - soak --only listed
           - prove --target amd64
           - upgrade-test acbb7844
+          - upgrade-test 7f4f173e
           - upgrade-test a5db85c4
           - upgrade-test 21f66b41
           - upgrade-test ce26fefa

@@ -22,7 +22,7 @@ else:
     import tomli as tomllib
 
 #: The releases whose deployments these modules must take over.
-RELEASED = ["1d01e218", "6f1baf8a", "ce26fefa", "21f66b41", "a5db85c4", "acbb7844"]
+RELEASED = ["1d01e218", "6f1baf8a", "ce26fefa", "21f66b41", "a5db85c4", "acbb7844", "7f4f173e"]
 POOLS = {
     "cpu": {
         "instance_types": ["m7i.xlarge", "m6i.xlarge"],

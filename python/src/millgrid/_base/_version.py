@@ -1,5 +1,5 @@
 """The package's version."""
 
-VERSION = "0.7.0"
+VERSION = "0.8.0"
 #: Coordinators choose by it which values of enums the package can read.
 USER_AGENT = f"millgrid-python/{VERSION}"
