@@ -1,13 +1,9 @@
 //! Copies the Terraform modules and the machines' scripts to `OUT_DIR/embedded`, from where `millgrid aws` embeds them.
 //! The copy leaves out tests and whatever running Terraform in the checkout has left there, such as state and providers.
 
-#[path = "../../lib/build-script/commit.rs"]
-mod commit;
-
 use std::{env, fs, io, path::Path};
 
 fn main() -> io::Result<()> {
-    commit::main();
     let embedded = Path::new(&env::var_os("OUT_DIR").expect("cargo sets OUT_DIR")).join("embedded");
     if embedded.exists() {
         fs::remove_dir_all(&embedded)?;

@@ -30,6 +30,7 @@ use cli_base::{
     terminal::{self, tell},
     view::output::is_json,
 };
+use millgrid_config::release;
 use tracing_subscriber::EnvFilter;
 
 use crate::commands::{
@@ -42,7 +43,7 @@ use crate::commands::{
 #[derive(Debug, Clone, clap::Parser)]
 #[command(
     name = "millgrid",
-    version = env!("BUILD_RELEASE"),
+    version = release::name(),
     subcommand_required = true,
     arg_required_else_help = false,
     disable_help_subcommand = true,
@@ -189,8 +190,10 @@ enum Verb {
     Version,
 }
 
-/// Runs the program.
-pub fn main() -> ExitCode {
+/// Runs the program, which is of this release.
+pub fn main(release_name: &'static str) -> ExitCode {
+    release::set(release_name);
+
     let arguments: Vec<std::ffi::OsString> = std::env::args_os().collect();
     if let Some(code) = slurm::called(&arguments)
         .or_else(|| commands::task::rsh::called(&arguments, dev::DEFAULT_GRID))

@@ -1,5 +1,5 @@
-//! The build script of the programs. It sets `BUILD_COMMIT` to the abbreviated commit, and `BUILD_RELEASE` to the
-//! version and the commit, as in `0.2.0 (1d01e218)`. No shared library uses it, so a new commit rebuilds only programs.
+//! The build script of the programs. It sets `BUILD_RELEASE` to the version and the abbreviated commit, as in
+//! `0.2.0 (1d01e218)`. No library uses it, so a new commit rebuilds only programs.
 //!
 //! `MILLGRID_COMMIT` overrides git, for builds from a tarball. Without either, the commit is `unknown`.
 
@@ -8,7 +8,7 @@ use std::{env, path::Path, process::Command};
 /// The length to which a commit's hash is abbreviated.
 const DIGITS: usize = 8;
 
-pub(crate) fn main() {
+fn main() {
     println!("cargo::rerun-if-env-changed=MILLGRID_COMMIT");
     let given = env::var("MILLGRID_COMMIT")
         .ok()
@@ -19,7 +19,6 @@ pub(crate) fn main() {
     if commit.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         commit.truncate(DIGITS);
     }
-    println!("cargo::rustc-env=BUILD_COMMIT={commit}");
     println!(
         "cargo::rustc-env=BUILD_RELEASE={} ({commit})",
         env!("CARGO_PKG_VERSION")

@@ -1,5 +1,5 @@
 //! `millgrid`. The code is in the crate `cli`.
 
 fn main() -> std::process::ExitCode {
-    cli::main()
+    cli::main(env!("BUILD_RELEASE"))
 }

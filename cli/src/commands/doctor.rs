@@ -27,6 +27,7 @@ use cli_base::{
     },
 };
 use futures::future::join_all;
+use millgrid_config::release;
 use proto::v1::{
     ClusterStatus, GetCallerRequest, GetClusterStatusRequest, GetMemberRequest, Member,
 };
@@ -285,7 +286,7 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
     }
 
     if member.version != env!("CARGO_PKG_VERSION") {
-        let detail = format!("{detail}; this is {}", env!("BUILD_RELEASE"));
+        let detail = format!("{detail}; this is {}", release::name());
         return Finding::doubtful(endpoint, detail, "use the same release as the grid");
     }
     Finding::good(endpoint, detail)

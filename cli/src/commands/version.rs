@@ -1,6 +1,7 @@
 //! `millgrid version`
 
 use cli_base::{failure::Failure, view::output::Formatter};
+use millgrid_config::release;
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -15,9 +16,9 @@ pub fn run(output: Formatter) -> Result<(), Failure> {
     let version = Version {
         name: "millgrid",
         version: env!("CARGO_PKG_VERSION"),
-        commit: env!("BUILD_COMMIT"),
+        commit: release::commit(),
     };
     output.one(&version, version.version, || {
-        format!("millgrid {}", env!("BUILD_RELEASE"))
+        format!("millgrid {}", release::name())
     })
 }

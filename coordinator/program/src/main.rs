@@ -5,5 +5,5 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() {
-    coordinator::main();
+    coordinator::main(env!("BUILD_RELEASE"));
 }

@@ -3,7 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use millgrid_config::log::{self, EnvFilter};
+use millgrid_config::{
+    log::{self, EnvFilter},
+    release,
+};
 use replication::DataDirectory;
 use sd_notify::NotifyState;
 use tokio::{
@@ -37,8 +40,10 @@ const HANDOVER: Duration = Duration::from_secs(2);
 /// Timeout for marking a disk as unusable: a failing disk may also hang.
 const MARK: Duration = Duration::from_secs(1);
 
-/// Runs the program, and ends the process.
-pub fn main() -> ! {
+/// Runs the program, which is of this release, and ends the process.
+pub fn main(release_name: &'static str) -> ! {
+    release::set(release_name);
+
     let (task, config) = match crate::config::load(std::env::args_os()) {
         Ok(command) => command,
         Err(invalid) => {
@@ -108,7 +113,7 @@ fn network_threads() -> usize {
 async fn run(config: Config, peers: Handle) -> Exit {
     info!(
         version = env!("CARGO_PKG_VERSION"),
-        commit = env!("BUILD_COMMIT"),
+        commit = release::commit(),
         ?config,
         "starting"
     );

@@ -8,6 +8,7 @@
 mod error;
 pub mod list;
 pub mod log;
+pub mod release;
 mod sources;
 
 pub use error::{ConfigError, Origin};

@@ -4,7 +4,10 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use millgrid_config::log::{self, EnvFilter, LogFormat};
+use millgrid_config::{
+    log::{self, EnvFilter, LogFormat},
+    release,
+};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
@@ -26,7 +29,7 @@ const EXIT_CONFIG: u8 = 2;
 
 /// Runs the tasks of a Millgrid grid on this machine.
 #[derive(Parser)]
-#[command(name = "millgrid-worker", version = env!("BUILD_RELEASE"))]
+#[command(name = "millgrid-worker", version = release::name())]
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
@@ -58,8 +61,10 @@ enum Command {
     },
 }
 
-/// Runs the program.
-pub fn main() -> ExitCode {
+/// Runs the program, which is of this release.
+pub fn main(release_name: &'static str) -> ExitCode {
+    release::set(release_name);
+
     let code = run_command(Arguments::parse());
     log::flush();
     code

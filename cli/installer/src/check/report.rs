@@ -10,6 +10,7 @@ use cli_base::{
     failure::Failure,
     view::{counted, output::Formatter},
 };
+use millgrid_config::release;
 use serde::Serialize;
 
 use super::{
@@ -60,7 +61,7 @@ impl Report {
     pub fn new(grid: &str, account: &Account, console: Console) -> Self {
         let home = env::var("HOME").unwrap_or_default();
         Self {
-            version: env!("BUILD_RELEASE"),
+            version: release::name(),
             time: format!("{:.0}", jiff::Timestamp::now()),
             grid: grid.to_owned(),
             region: account.region.clone(),

@@ -9,6 +9,7 @@ use std::{
 };
 
 use cli_base::{connection::config::project, failure::Failure};
+use millgrid_config::release;
 
 use super::{
     BUILD_HINT, Contents, HINT, MAX_PROGRAM_BYTES, NAMES, Programs, VERSION,
@@ -17,9 +18,6 @@ use super::{
     unusable,
 };
 use crate::{architecture::Architecture, console::Console};
-
-/// The version and commit of this program.
-const RELEASE: &str = env!("BUILD_RELEASE");
 
 /// Why a location is searched.
 #[derive(Clone, Copy)]
@@ -53,9 +51,10 @@ pub async fn find(
         };
         problems.push(match found {
             Ok(Some(programs)) if wanted.contains(&programs.architecture) => {
-                if let Some(name) = programs.first_without(RELEASE) {
+                let release = release::name();
+                if let Some(name) = programs.first_without(release) {
                     console.warn(&format!(
-                        "`{name}` in `{}` is not of this release, {RELEASE}",
+                        "`{name}` in `{}` is not of this release, {release}",
                         programs.origin
                     ));
                 }

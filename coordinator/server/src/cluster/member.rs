@@ -11,6 +11,7 @@ use std::{
     time::SystemTime,
 };
 
+use millgrid_config::release;
 use proto::{ErrorReason, internal::Grant, v1};
 use replication::DataDirectory;
 use scheduler::Revocations;
@@ -210,7 +211,7 @@ impl Member {
 
     /// This member's answer to `GetMember`.
     pub fn describe(&self) -> v1::Member {
-        let commit = env!("BUILD_COMMIT").to_owned();
+        let commit = release::commit().to_owned();
         let member = v1::Member {
             time: Some(SystemTime::now().into()),
             commit,

@@ -8,6 +8,7 @@ mod sources;
 use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::{Parser, Subcommand};
+use millgrid_config::release;
 use serde::{Deserialize, Serialize};
 
 use super::providers::OidcProvider;
@@ -18,7 +19,7 @@ pub use self::sources::{Task, missing, read};
 #[derive(Parser)]
 #[command(
     name = "millgrid-coordinator",
-    version = env!("BUILD_RELEASE"),
+    version = release::name(),
     about = "Run a Millgrid coordinator, which replicates the grid's state and schedules its tasks",
     max_term_width = 110,
     args_conflicts_with_subcommands = true,
@@ -55,7 +56,7 @@ enum Verb {
 /// All keys, as they are written. Each is a flag, a variable and a key of the file; its comment is its help.
 #[derive(Parser, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[command(name = "millgrid-coordinator", version = env!("BUILD_RELEASE"), about, max_term_width = 110)]
+#[command(name = "millgrid-coordinator", version = release::name(), about, max_term_width = 110)]
 pub struct Keys {
     /// TOML file with the keys below, written with `_`; also `[[pool]]`, `[[aws_role]]` and `[[oidc_provider]]`.
     #[arg(long, value_name = "FILE", env = "MILLGRID_COORDINATOR_CONFIG")]

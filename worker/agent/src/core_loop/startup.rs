@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
+use millgrid_config::release;
 use tokio::{runtime::Handle, sync::mpsc};
 use worker_core::{Core, Settings};
 use worker_keeper::protocol::Sandbox;
@@ -258,7 +259,7 @@ fn core_settings(config: &Config, jitter: u64) -> anyhow::Result<Settings> {
         capacity: config.capacity,
         has_scratch_size: config.has_scratch_size,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        commit: env!("BUILD_COMMIT").to_owned(),
+        commit: release::commit().to_owned(),
         machine,
         jitter,
     })

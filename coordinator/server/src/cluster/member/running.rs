@@ -9,6 +9,7 @@ use std::{
 };
 
 use coordinator_core::{Metrics, refusal};
+use millgrid_config::release;
 use proto::{
     ErrorReason, Timestamp,
     internal::Refusal,
@@ -375,7 +376,7 @@ impl Running {
                 nanos: 0,
             }),
             version: self.membership.record.version.clone(),
-            commit: env!("BUILD_COMMIT").to_owned(),
+            commit: release::commit().to_owned(),
             zone: self.membership.record.zone.clone(),
             disk_free_bytes: Some(self.disk.free_bytes()),
             disk_state: status.disk.name().to_owned(),
