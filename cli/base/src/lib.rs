@@ -5,6 +5,7 @@
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod connection;
+pub mod default_pools;
 pub mod failure;
 pub mod grammar;
 pub mod local;

@@ -17,7 +17,6 @@ pub mod details;
 pub mod event;
 pub mod explanation;
 pub mod finding;
-pub mod forecast;
 pub mod history;
 pub mod job;
 pub mod license;

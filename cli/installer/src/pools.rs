@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, ops::Not};
 
-use cli_base::grammar::Malformed;
-use pool_sim::{DEFAULT_POOLS, DefaultPool};
+use cli_base::{
+    default_pools::{DEFAULT_POOLS, DefaultPool},
+    grammar::Malformed,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{

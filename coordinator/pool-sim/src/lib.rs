@@ -15,7 +15,6 @@
     )
 )]
 
-mod default_pools;
 mod faults;
 mod leader;
 mod machine;
@@ -27,7 +26,6 @@ mod trace;
 mod tracking;
 mod world;
 
-pub use default_pools::{DEFAULT_MAX_CPUS, DEFAULT_POOLS, DefaultPool};
 pub use outcome::{Moment, Outcome};
 pub use storm::{Storm, storm};
 pub use terms::{Policy, PoolTerms, Terms};

@@ -17,7 +17,7 @@ pub const DIRECTORIES: [&str; 5] = [CORE, CLI, CLI_BASE, INSTALLER, AGENT];
 type Layers = &'static [&'static [&'static str]];
 
 const CLI_BASE_LAYERS: Layers = &[
-    &["grammar", "terminal"],
+    &["default_pools", "grammar", "terminal"],
     &["failure"],
     &["local", "loopback", "view"],
     &["connection"],

@@ -1,5 +1,6 @@
 //! `millgrid pool simulate`
 
+mod forecast;
 mod setup;
 
 use std::{
@@ -14,11 +15,12 @@ use cli_base::{
     failure::Failure,
     grammar::{duration, numbers, resources},
     terminal::progress,
-    view::{counted, forecast::Forecast, output::Format, worker::cpus},
+    view::{counted, output::Format, worker::cpus},
 };
 use indicatif::ProgressFinish;
 use pool_sim::{Outcome, Policy, Terms, Trace};
 
+use self::forecast::Forecast;
 use super::{Idle, chart, history_trace, trace_file};
 
 /// Arguments of pool simulate.

@@ -5,8 +5,10 @@ use std::{
     path::PathBuf,
 };
 
-use cli_base::failure::Failure;
-use pool_sim::{DEFAULT_MAX_CPUS, DEFAULT_POOLS};
+use cli_base::{
+    default_pools::{DEFAULT_MAX_CPUS, DEFAULT_POOLS},
+    failure::Failure,
+};
 
 use super::{
     account_options::AccountOptions, all_pools::AllPools, boot_options::BootOptions,

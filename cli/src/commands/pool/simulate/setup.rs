@@ -2,11 +2,19 @@
 
 use std::time::Duration;
 
-use cli_base::{connection::context::Context, failure::Failure, view::pool::price_of};
-use pool_sim::{DEFAULT_MAX_CPUS, DEFAULT_POOLS, PoolTerms, Terms, Trace};
+use cli_base::{
+    connection::context::Context,
+    default_pools::{DEFAULT_MAX_CPUS, DEFAULT_POOLS, DefaultPool},
+    failure::Failure,
+    view::pool::price_of,
+};
+use pool_sim::{PoolTerms, Terms, Trace};
 use proto::v1::{self, Capacity, GetPoolRequest, ListPoolsRequest};
 
 use super::Args;
+
+/// The part of a simulated machine's nominal memory that its worker offers.
+const USABLE_MEMORY_PERCENT: u64 = 93;
 
 /// The default memory of a machine, large enough for any task.
 const DEFAULT_MEMORY_MIB: u64 = u32::MAX as u64;
@@ -82,7 +90,7 @@ fn base_pools(args: &Args, named: &[v1::Pool], trace: &Trace) -> Vec<PoolTerms> 
         let max_cpus = args.max_cpus.unwrap_or(DEFAULT_MAX_CPUS);
         return DEFAULT_POOLS
             .iter()
-            .map(|pool| pool.terms(max_cpus))
+            .map(|pool| of_default(pool, max_cpus))
             .collect();
     }
     if args.all_pools {
@@ -96,6 +104,23 @@ fn base_pools(args: &Args, named: &[v1::Pool], trace: &Trace) -> Vec<PoolTerms> 
     let mut single = of_grid(named.first().unwrap_or(&unnamed), trace);
     single.shared_limit = None;
     vec![single]
+}
+
+/// The settings of a default pool, which may use all of `max_cpus`.
+fn of_default(pool: &DefaultPool, max_cpus: u32) -> PoolTerms {
+    let machine = Capacity {
+        cpu_milli: u64::from(pool.cpus) * 1_000,
+        memory_mib: u64::from(pool.memory_gib) * 1_024 * USABLE_MEMORY_PERCENT / 100,
+        gpus: pool.gpus,
+        scratch_gib: 0,
+    };
+    let max = (max_cpus / pool.cpus).min(proto::limits::MACHINES);
+    let mut terms = PoolTerms {
+        price: Some(pool.dollars_per_hour),
+        ..PoolTerms::new(pool.name, max, machine)
+    };
+    terms.share_limit(max_cpus);
+    terms
 }
 
 /// A pool's settings, with defaults for those that it lacks. Its first group of a known size stands for all.

@@ -1,9 +1,5 @@
 //! The pools that `millgrid aws up` gives a new grid. `docs/design/autoscaling.md` explains the choice.
 
-use proto::v1::Capacity;
-
-use crate::PoolTerms;
-
 /// The limit on the total vCPUs of the default pools.
 pub const DEFAULT_MAX_CPUS: u32 = 512;
 
@@ -97,9 +93,6 @@ pub const DEFAULT_POOLS: [DefaultPool; 12] = [
     },
 ];
 
-/// The part of a simulated machine's nominal memory that its worker offers.
-const USABLE_MEMORY_PERCENT: u64 = 93;
-
 /// One of the default pools.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct DefaultPool {
@@ -114,7 +107,7 @@ pub struct DefaultPool {
     /// The instance types, of which a region may offer only some.
     pub instance_types: &'static [&'static str],
     /// The first type's on-demand price in us-east-1. Only simulations use it.
-    dollars_per_hour: f64,
+    pub dollars_per_hour: f64,
 }
 
 const fn pool(
@@ -131,24 +124,5 @@ const fn pool(
         gpus: 0,
         instance_types,
         dollars_per_hour,
-    }
-}
-
-impl DefaultPool {
-    /// The pool's settings in a simulation, in which it may use all of `max_cpus`.
-    pub fn terms(&self, max_cpus: u32) -> PoolTerms {
-        let machine = Capacity {
-            cpu_milli: u64::from(self.cpus) * 1_000,
-            memory_mib: u64::from(self.memory_gib) * 1_024 * USABLE_MEMORY_PERCENT / 100,
-            gpus: self.gpus,
-            scratch_gib: 0,
-        };
-        let max = (max_cpus / self.cpus).min(proto::limits::MACHINES);
-        let mut terms = PoolTerms {
-            price: Some(self.dollars_per_hour),
-            ..PoolTerms::new(self.name, max, machine)
-        };
-        terms.share_limit(max_cpus);
-        terms
     }
 }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use cli_base::{
+    grammar::duration,
+    view::{Column, Row, or_dash},
+};
 use pool_sim::Outcome;
 use serde::Serialize;
-
-use super::{Column, Row, or_dash};
-use crate::grammar::duration;
 
 /// The result of simulating a trace under one policy.
 #[derive(Debug, Serialize)]
