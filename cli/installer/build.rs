@@ -18,11 +18,13 @@ fn main() -> io::Result<()> {
 
 /// Copies the chosen entries of a top-level directory of the repository.
 fn copy(directory: &str, embedded: &Path, is_chosen: fn(&str) -> bool) -> io::Result<()> {
-    for entry in fs::read_dir(Path::new("../..").join(directory))? {
+    let source = Path::new("../..").join(directory);
+    // Only a watch of the whole directory notices a new entry.
+    println!("cargo::rerun-if-changed={}", source.display());
+
+    for entry in fs::read_dir(source)? {
         let entry = entry?;
         if is_chosen(&entry.file_name().to_string_lossy()) {
-            // Watching the directory itself would rebuild the program after each run of the tests in it.
-            println!("cargo::rerun-if-changed={}", entry.path().display());
             copy_tree(&entry.path(), &embedded.join(directory))?;
         }
     }
