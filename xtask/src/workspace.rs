@@ -296,10 +296,6 @@ impl Workspace {
         for name in BINARIES {
             build.args(["--package", name, "--bin", name]);
         }
-        // Incremental compilation makes a first build slower.
-        if env::var_os("CARGO_INCREMENTAL").is_none() {
-            build.env("CARGO_INCREMENTAL", "0");
-        }
 
         ensure!(
             process::run_cargo(&mut build, interrupt)?,
