@@ -18,6 +18,8 @@ use crate::{
 pub const BINARIES: [&str; 3] = ["millgrid", "millgrid-coordinator", "millgrid-worker"];
 
 const CLIPPY: &str = "clippy-driver";
+/// The script that compiles the members with clippy.
+const COMPILER: &str = "xtask/compiler.sh";
 
 /// The oldest macOS on which the client starts. `python/programs/add_programs.py` tags the wheel with it.
 const MACOS: &str = "11.0";
@@ -225,7 +227,7 @@ impl Workspace {
     pub fn cargo_at(&self, program: &Path) -> Command {
         let mut command = cargo_in(&self.root, program);
         if self.is_linted {
-            command.env("RUSTC_WORKSPACE_WRAPPER", CLIPPY);
+            command.env("RUSTC_WORKSPACE_WRAPPER", self.root.join(COMPILER));
         }
         // With the real commit in them, the programs would be compiled again after each commit.
         if !self.profile.is_shipped() && !self.is_ci && env::var_os("MILLGRID_COMMIT").is_none() {

@@ -1,0 +1,9 @@
+#!/bin/sh
+# Compiles the workspace's crates in the profile `ci`; see docs/design/builds.md. Cargo passes the command line of rustc.
+for argument in "$@"; do
+    if [ "$argument" = --test ]; then
+        # A profile sets one level for a library and its tests, but only the library's code is hot.
+        exec clippy-driver "$@" -C opt-level=0
+    fi
+done
+exec clippy-driver "$@"
