@@ -3,6 +3,7 @@
 mod bench;
 mod checksums;
 mod commit;
+mod cpu_time;
 mod cross;
 mod demo;
 mod docs;
@@ -23,7 +24,7 @@ mod upgrade;
 mod wheel;
 mod workspace;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
 use anyhow::ensure;
 use clap::{Parser, Subcommand};
@@ -105,6 +106,13 @@ enum Command {
     },
     /// Build, and put the programs on the PATH
     Install(WithTarget<install::Options>),
+    /// Run a command, and write its CPU time to a file. Started by `test` and `soak`
+    #[command(hide = true)]
+    Measure {
+        report: PathBuf,
+        #[arg(last = true)]
+        command: Vec<OsString>,
+    },
 }
 
 impl Command {
@@ -150,6 +158,10 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
+    if let Command::Measure { report, command } = &command {
+        return cpu_time::run(report, command);
+    }
+
     let workspace = Workspace {
         cross: command.target()?,
         ..Workspace::open(command.profile())?
@@ -191,6 +203,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Install(WithTarget { options, .. }) => {
             install::run(&workspace, &interrupt, &options)
         }
+        Command::Measure { .. } => unreachable!("it needs no workspace, and has run above"),
     }
 }
 

@@ -5,6 +5,7 @@ mod build;
 mod cgroup2;
 pub mod compat;
 mod concurrency;
+mod costs;
 mod deny;
 mod docs;
 mod e2e;
@@ -122,6 +123,7 @@ pub fn day(workspace: &Workspace, interrupt: &Interrupt, options: Day) -> anyhow
         filter: None,
         build: None,
         times: &StepTimes::default(),
+        cpu_meter: None,
     };
     infrastructure::day(&context, options)
 }

@@ -79,8 +79,11 @@ impl Build {
         // With the features of single packages, half of all crates would be compiled again.
         cargo.args(["--workspace", "--locked", "--message-format=json"]);
         cargo.args(["--profile", context.workspace.profile.name()]);
-        cargo.stdout(File::create(&log)?);
-        let has_succeeded = process::run_cargo_with_lines(&mut cargo, context.interrupt)?;
+        cargo.arg("--timings");
+        let has_succeeded = context.measured(&mut cargo, |cargo| {
+            process::run_cargo_with_lines(cargo.stdout(File::create(&log)?), context.interrupt)
+        })?;
+        keep_timings(context, verb[0])?;
 
         self.read(&fs::read_to_string(&log)?)?;
         for error in &self.errors {
@@ -126,6 +129,20 @@ impl Build {
         }
         Ok(())
     }
+}
+
+/// Moves Cargo's report on each crate's time to the logs, where the next run replaces it.
+fn keep_timings(context: &StepContext, verb: &str) -> anyhow::Result<()> {
+    let reports = context.workspace.target.join("cargo-timings");
+    let newest = reports.join("cargo-timing.html");
+    // Cargo writes none if it fails before it compiles.
+    if !newest.exists() {
+        return Ok(());
+    }
+
+    let kept = context.logs.join(format!("cargo-{verb}-timings.html"));
+    fs::copy(newest, &kept).with_context(|| format!("can't write {}", kept.display()))?;
+    fs::remove_dir_all(&reports).with_context(|| format!("can't remove {}", reports.display()))
 }
 
 /// Cargo's options that select the steps' test programs.

@@ -13,11 +13,12 @@ use anyhow::Context;
 use super::{
     StepContext, Tally,
     build::Build,
+    costs::{self, Cost},
     seconds,
     steps::{Lane, TestStep},
     times::StepTimes,
 };
-use crate::{process::Interrupt, python::NoPyPi, tools, workspace::Workspace};
+use crate::{cpu_time, process::Interrupt, python::NoPyPi, tools, workspace::Workspace};
 
 /// The nice value of the background lane.
 const LOWEST_PRIORITY: i32 = 19;
@@ -27,8 +28,15 @@ const MAX_PRINTED_TIMES: usize = 10;
 /// Quicker tests are not worth printing.
 const SLOW_TEST: Duration = Duration::from_secs(1);
 
-/// The name and tally of each step that has run.
-type StepResults = Vec<(&'static str, Tally)>;
+/// A step that has run.
+#[derive(Clone, Copy)]
+struct StepResult {
+    name: &'static str,
+    tally: Tally,
+    cost: Cost,
+}
+
+type StepResults = Vec<StepResult>;
 
 /// What differs between the runs of `test` and `soak`, apart from their steps.
 #[derive(Debug, Clone, Copy)]
@@ -79,11 +87,19 @@ pub fn run(
         filter,
         build: None,
         times: &StepTimes::default(),
+        cpu_meter: None,
     };
     let results = build_and_run(&context, steps, &packages);
     interrupt.check()?;
 
-    println!("all steps in {}", seconds(start.elapsed()));
+    let whole = Cost {
+        start,
+        wall: start.elapsed(),
+        cpu: cpu_time::of_ended_children().unwrap_or_default(),
+    };
+    let step_costs = results.iter().map(|result| (result.name, result.cost));
+    print!("{}", costs::table(step_costs.collect(), whole));
+    println!("The logs and Cargo's timings are in {}.", logs.display());
     Ok(summarize(&results, filter))
 }
 
@@ -103,22 +119,31 @@ fn build_and_run(
         results
     };
     let needs_build = steps.iter().any(|step| step.lane != Lane::Sources);
-    let (build, mut results) = both(|| needs_build.then(|| Build::run(context, steps)), sources);
+    let compile = || costs::measure(context, |context| Build::run(context, steps));
+    let (build, mut results) = both(|| needs_build.then(compile), sources);
+    let Some((build, cost)) = build else {
+        return results;
+    };
 
-    match build {
-        None => {}
+    let tally = match build {
         // The programs of an earlier build may still be there, and their tests would prove nothing.
-        Some(Err(error)) => {
+        Err(error) => {
             context.say(format!(
                 "error: {error:#}; the steps that need the programs don't run"
             ));
-            results.push(("build", Tally::FAILED));
+            Tally::FAILED
         }
-        Some(Ok(build)) => {
+        Ok(build) => {
             let build = Some(&build);
             results.extend(run_after_build(&StepContext { build, ..*context }, steps));
+            Tally::EMPTY
         }
-    }
+    };
+    results.push(StepResult {
+        name: context.step,
+        tally,
+        cost,
+    });
     results
 }
 
@@ -152,19 +177,24 @@ fn run_lane(context: &StepContext, steps: &[&TestStep], lane: Lane) -> StepResul
             times: &StepTimes::default(),
             ..*context
         };
-        results.push((step.name, run_step(step, &step_context)));
+        let (tally, cost) = costs::measure(&step_context, |context| run_step(step, context));
+        results.push(StepResult {
+            name: step.name,
+            tally,
+            cost,
+        });
     }
     results
 }
 
 /// Prints the last lines of a run, which succeeds if something passed and nothing failed.
-fn summarize(results: &[(&str, Tally)], filter: Option<&str>) -> ExitCode {
+fn summarize(results: &[StepResult], filter: Option<&str>) -> ExitCode {
     let failed: Vec<&str> = results
         .iter()
-        .filter(|(_, tally)| tally.failed > 0)
-        .map(|(name, _)| *name)
+        .filter(|result| result.tally.failed > 0)
+        .map(|result| result.name)
         .collect();
-    let total: Tally = results.iter().map(|(_, tally)| *tally).sum();
+    let total: Tally = results.iter().map(|result| result.tally).sum();
 
     if !failed.is_empty() {
         println!("failed steps: {}", failed.join(", "));

@@ -18,6 +18,7 @@ use super::{
     times::{StepTimes, TestTime},
 };
 use crate::{
+    cpu_time::CpuMeter,
     process::{self, Ended, Interrupt},
     workspace::Workspace,
 };
@@ -44,6 +45,8 @@ pub struct StepContext<'a> {
     pub build: Option<&'a Build>,
     /// The times of the step's tests so far.
     pub times: &'a StepTimes,
+    /// The CPU time of the step's commands so far; `None` if it isn't counted.
+    pub cpu_meter: Option<&'a CpuMeter>,
 }
 
 /// The results of a test runner, such as pytest.
@@ -182,7 +185,21 @@ impl StepContext<'_> {
 
     /// Runs a command with its output in a log of this name.
     pub fn logged(&self, name: &str, command: &mut Command) -> anyhow::Result<(Ended, String)> {
-        process::run_into(command, &self.log(name), self.time_limit, self.interrupt)
+        self.measured(command, |command| {
+            process::run_into(command, &self.log(name), self.time_limit, self.interrupt)
+        })
+    }
+
+    /// Has `run` run a command, whose CPU time counts as the step's.
+    pub fn measured<T>(
+        &self,
+        command: &mut Command,
+        run: impl FnOnce(&mut Command) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        match self.cpu_meter {
+            Some(cpu_meter) => cpu_meter.measure(command, run),
+            None => run(command),
+        }
     }
 
     /// Prints the end of a failed command's output.
@@ -254,6 +271,7 @@ mod tests {
                 filter,
                 build: None,
                 times: &StepTimes::default(),
+                cpu_meter: None,
             };
             let tally = context.tests(
                 "script",

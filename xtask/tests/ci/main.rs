@@ -2,4 +2,5 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used)]
 
+mod cpu_time;
 mod mirror;

@@ -70,9 +70,10 @@ pub fn macos(context: &StepContext) -> anyhow::Result<Tally> {
 /// A script with its own processes, network and `binfmt_misc`, so that nothing of it remains when it ends.
 fn in_namespaces(script: &str) -> Command {
     let mut unshare = Command::new("unshare");
-    unshare
-        .env_clear()
-        .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+    for (name, _) in std::env::vars_os() {
+        unshare.env_remove(name);
+    }
+    unshare.env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
     unshare.args([
         "--map-root-user",
         "--net",
