@@ -6,4 +6,9 @@ for argument in "$@"; do
         exec clippy-driver "$@" -C opt-level=0
     fi
 done
+
+if [ "${CARGO_BIN_NAME:-}" = millgrid ] && [ "$(uname)" = Linux ]; then
+    # Tests start this program thousands of times. Unoptimised, it would relocate 400,000 addresses at each start.
+    exec clippy-driver "$@" -C relocation-model=static
+fi
 exec clippy-driver "$@"
