@@ -107,6 +107,7 @@ ls --cost --by owner --all
 cluster status
 submit --cpus 0.1 -- sleep 600
 task forward last 0:1
+task ps last
 batch serve --port 0
 batch exec -- REGISTER_ETL
 batch share etl
@@ -140,6 +141,8 @@ fetch reader --strict --to read
 doctor --s3 s3://dev/doctor/
 wait gpu
 show gpu --tasks --attempts
+task usage gpu
+storage
 show slow
 explain slow
 cancel slow
