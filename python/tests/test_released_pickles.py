@@ -17,7 +17,7 @@ from millgrid._base.aliases import ALIASES
 
 #: What `released_pickles.py` has recorded with each release.
 RELEASED = Path(__file__).with_name("released")
-each_release = pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+each_release = pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0"])
 
 
 def load(release: str, name: str) -> Any:
