@@ -2,8 +2,8 @@
 
 Usage: fixture.py PROGRAMS FILE. `cargo xtask upgrade-test COMMIT --fixture` runs it with the programs of that release.
 FILE is named `COMMIT.tar.gz`. It holds `data/`, `expected.json`, those of `STORED` that the release has written,
-`fetched/` from rules version 10 on, `environments/` from 11 on, and the directories of `fixture_rules_12.py` from 12
-on. `tests/e2e/tests/grid/releases.rs` reads it.
+`fetched/` from rules version 10 on, `environments/` from 11 on, the directories of `fixture_rules_12.py` from 12
+on, and `curves/` from 13 on. `tests/e2e/tests/grid/releases.rs` reads it.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from fixture_rules_9 import Rules9
 from fixture_rules_10 import FETCHED, Rules10, check_stored
 from fixture_rules_11 import ENVIRONMENTS, Rules11
 from fixture_rules_12 import CALL_LOGS, SHARED_ENVIRONMENT, SOURCES, Rules12
+from fixture_rules_13 import CURVES, Rules13
 from grid import Grid, expect, until
 
 WORKER = "former-worker"
@@ -40,7 +41,7 @@ LISTINGS = [["queue", "show", "nightly"], ["license", "ls"]]
 #: The directories of the grid's prefix on S3 that are kept. The manifests hold the provenance of results.
 STORED = ["archives", "results", "failed", "manifests"]
 #: The files and directories below the grid's root that are kept.
-KEPT = ["expected.json", FETCHED, ENVIRONMENTS, SOURCES, SHARED_ENVIRONMENT, CALL_LOGS]
+KEPT = ["expected.json", FETCHED, ENVIRONMENTS, SOURCES, SHARED_ENVIRONMENT, CALL_LOGS, CURVES]
 
 
 def fill(grid: Grid) -> dict[str, Any]:
@@ -63,8 +64,11 @@ def fill(grid: Grid) -> dict[str, Any]:
     rules_10 = Rules10(grid, rules_version) if rules_version >= 10 else None
     rules_11 = Rules11(grid) if rules_version >= 11 else None
     rules_12 = Rules12(grid) if rules_version >= 12 else None
+    rules_13 = Rules13(grid) if rules_version >= 13 else None
     if features:
         features.add_finished("history")
+    if rules_13:
+        rules_13.add("history")
     if rules_12:
         rules_12.add("history")
     if rules_11:
@@ -92,6 +96,8 @@ def fill(grid: Grid) -> dict[str, Any]:
     if features:
         features.add_finished("snapshot")
         features.add_held("snapshot")
+    if rules_13:
+        rules_13.add("snapshot")
     if rules_12:
         rules_12.add("snapshot")
     if rules_11:
@@ -113,6 +119,8 @@ def fill(grid: Grid) -> dict[str, Any]:
         features.add_finished("log")
         features.add_held("log")
     last_snapshots = set(snapshots.iterdir())
+    if rules_13:
+        rules_13.add("log")
     if rules_12:
         rules_12.add("log")
     if rules_11:
@@ -132,6 +140,7 @@ def fill(grid: Grid) -> dict[str, Any]:
     commands += rules_10.commands if rules_10 else []
     commands += rules_11.commands if rules_11 else []
     commands += rules_12.commands if rules_12 else []
+    commands += rules_13.commands if rules_13 else []
     runs = [*zip(queued, outputs, strict=True), (held, outputs[0]), (dependent, outputs[1]), (retried, outputs[0])]
     return {
         "rules_version": grid.json("cluster", "history")["rules_version"],
@@ -147,6 +156,7 @@ def fill(grid: Grid) -> dict[str, Any]:
         **(rules_10.expected() if rules_10 else {}),
         **(rules_11.expected() if rules_11 else {}),
         **(rules_12.expected() if rules_12 else {}),
+        **(rules_13.expected() if rules_13 else {}),
     }
 
 

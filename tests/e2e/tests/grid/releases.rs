@@ -5,12 +5,14 @@
 mod rules_10;
 mod rules_11;
 mod rules_12;
+mod rules_13;
 mod rules_9;
 
 use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    sync::Arc,
 };
 
 use e2e::{Cluster, CommandLine, Grid, NetworkMode, Options, Test, bare, text, until, whole};
@@ -135,31 +137,25 @@ fn the_data_of_rules_11_opens_with_its_stalls_gpu_faults_cordons_projects_and_en
 #[test]
 fn the_data_of_rules_12_opens_with_its_sick_workers_pieces_groups_metrics_and_reuse_records() {
     let mut cluster = Cluster::prepare(NetworkMode::Loopback);
-    let webhook_server = rules_9::WebhookServer::start(&mut cluster);
-    cluster.set(
-        "worker-1",
-        "MILLGRID_WORKER_LABELS",
-        rules_12::WORKER_LABELS,
-    );
-    cluster.set("worker-1", "MILLGRID_WORKER_GPUS", "1");
-    rules_10::open_gate(&mut cluster);
+    let webhook_server = prepare_rules_12(&mut cluster, rules_12::WORKER_LABELS);
     let (s3, expected) = open_fixture("acbb7844", &mut cluster);
-    rules_11::restore_environment(&cluster);
 
-    rules_9::check_reservations(&cluster, &expected);
-    rules_10::check_overruns(&cluster, &expected);
-    restart_from_new_snapshot(&mut cluster, &s3);
-    rules_12::check_workers(&cluster, &expected);
-    rules_11::check_workers(&cluster, &expected);
-    rules_11::check_fetched(&cluster, &expected);
-    check_rules_10(&mut cluster, &expected, &webhook_server);
+    check_rules_12(&mut cluster, &s3, &expected, &webhook_server);
+}
 
-    rules_11::check_gpu_jobs(&cluster, &expected);
-    rules_11::check_retries(&cluster, &expected);
-    rules_12::check_pieces(&cluster, &expected);
-    rules_12::check_groups(&cluster, &expected);
-    rules_12::check_paused_jobs(&cluster, &expected);
-    rules_10::check_staged(&cluster, &expected);
+#[test]
+fn the_data_of_rules_13_opens_with_its_reservations_trials_curves_renewals_and_changed_names() {
+    let mut cluster = Cluster::prepare(NetworkMode::Loopback);
+    let webhook_server = prepare_rules_12(&mut cluster, rules_13::WORKER_LABELS);
+    let (s3, expected) = open_fixture("7f4f173e", &mut cluster);
+
+    rules_13::check_waits(&cluster, &expected);
+    check_rules_12(&mut cluster, &s3, &expected, &webhook_server);
+
+    rules_13::check_changed_names(&cluster, &expected);
+    rules_13::check_renewals(&cluster, &expected);
+    rules_13::check_paused_jobs(&cluster, &expected);
+    rules_13::check_pool_jobs(&mut cluster, &expected);
 }
 
 #[test]
@@ -180,6 +176,38 @@ fn a_worker_fetches_the_environment_that_a_worker_of_rules_12_has_shared() {
 
     extract("acbb7844", &grid.work());
     rules_12::check_shared_environment(&grid);
+}
+
+/// Configures a cluster for a fixture from rules version 12 on, and starts the server behind its webhooks.
+fn prepare_rules_12(cluster: &mut Cluster, worker_labels: &str) -> Arc<rules_9::WebhookServer> {
+    cluster.set("worker-1", "MILLGRID_WORKER_LABELS", worker_labels);
+    cluster.set("worker-1", "MILLGRID_WORKER_GPUS", "1");
+    rules_10::open_gate(cluster);
+    rules_9::WebhookServer::start(cluster)
+}
+
+/// Checks all that fixtures have from rules version 12 on. Call it right after the first election.
+fn check_rules_12(
+    cluster: &mut Cluster,
+    s3: &Grid,
+    expected: &Value,
+    webhook_server: &rules_9::WebhookServer,
+) {
+    rules_11::restore_environment(cluster);
+    rules_9::check_reservations(cluster, expected);
+    rules_10::check_overruns(cluster, expected);
+    restart_from_new_snapshot(cluster, s3);
+    rules_12::check_workers(cluster, expected);
+    rules_11::check_workers(cluster, expected);
+    rules_11::check_fetched(cluster, expected);
+    check_rules_10(cluster, expected, webhook_server);
+
+    rules_11::check_gpu_jobs(cluster, expected);
+    rules_11::check_retries(cluster, expected);
+    rules_12::check_pieces(cluster, expected);
+    rules_12::check_groups(cluster, expected);
+    rules_12::check_paused_jobs(cluster, expected);
+    rules_10::check_staged(cluster, expected);
 }
 
 /// Starts the workers, and checks what fixtures have from rules version 10 on, except for the staged tasks.
@@ -248,6 +276,7 @@ fn open_fixture(commit: &str, cluster: &mut Cluster) -> (Test, Value) {
         ("c1", "COORDINATOR"),
         ("worker-1", "WORKER"),
         ("worker-2", "WORKER"),
+        ("worker-3", "WORKER"),
     ] {
         cluster.set(
             name,
@@ -271,8 +300,14 @@ fn open_fixture(commit: &str, cluster: &mut Cluster) -> (Test, Value) {
 /// Puts an unpacked fixture's objects below its prefix on S3.
 fn restore_objects(commit: &str, cluster: &Cluster, s3: &Grid) {
     let prefix = s3.object(&format!("fixture-{commit}"));
-    for name in ["archives", "failed", "manifests"] {
-        let stored = cluster.folder().join(name);
+    let directories = [
+        ("archives", "archives"),
+        ("curves", "logs"),
+        ("failed", "failed"),
+        ("manifests", "manifests"),
+    ];
+    for (in_fixture, name) in directories {
+        let stored = cluster.folder().join(in_fixture);
         if stored.exists() {
             fs::create_dir_all(&prefix).unwrap();
             fs::rename(stored, prefix.join(name)).unwrap();
