@@ -11,6 +11,9 @@
 //! # }
 //! ```
 //!
+//! A release may add fields to the structs of this crate and of `proto`. End a literal with `..Settings::new(…)`, as
+//! [`Settings`] shows, or with `..Default::default()`, and a pattern with `..`.
+//!
 //! *Invariant*: a write is sent again only under the request id that it was first sent with, so that a repeat
 //! never makes a second job.
 //!

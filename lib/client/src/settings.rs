@@ -8,6 +8,21 @@ use crate::{CertificateFiles, Proxy};
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The coordinators' endpoints, and the certificate to show them.
+///
+/// A release may add fields. Name those that you change, and take the others from a constructor:
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use client::Settings;
+///
+/// # let (ca_pem, cert_pem, key_pem) = (Vec::new(), Vec::new(), Vec::new());
+/// let endpoints = vec!["https://127.0.0.1:7070".to_owned()];
+/// let settings = Settings {
+///     timeout: Duration::from_secs(5),
+///     ..Settings::new(endpoints, ca_pem, cert_pem, key_pem)
+/// };
+/// ```
 #[derive(Clone)]
 pub struct Settings {
     /// URLs of coordinators, `https://host:port`; any of them will do. At least one.
@@ -19,7 +34,8 @@ pub struct Settings {
     pub cert_pem: Vec<u8>,
     /// The certificate's private key, PEM.
     pub key_pem: Vec<u8>,
-    /// The files of the three PEM fields, none by default. When they change, later calls use the new content.
+    /// The files of the three PEM fields, none by default. When they change, later calls use the new content, unless
+    /// its certificate is another user's.
     pub files: Option<CertificateFiles>,
     /// The secret of the task that calls, for which its worker is the only endpoint, `unix:PATH`; then there are no
     /// certificates. Empty for everyone else.
