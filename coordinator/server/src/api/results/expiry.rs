@@ -2,21 +2,23 @@
 //!
 //! *Invariant*: only a definite absence refuses a job. If S3 is slow or away, the job is accepted.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+mod reads;
 
-use coordinator_core::{Source, SourceTasks};
+use std::{collections::BTreeSet, time::Duration};
+
 use futures::future::try_join_all;
 use proto::{
     ErrorReason, inputs,
-    internal::{FindResultsRequest, ResultPlace, call_request::Request},
-    v1::{IndexRange, Input, Job, JobSpec, ListResultsRequest, ResultFile},
+    internal::{FindResultsRequest, ResultPlace, call_request::Request, call_response::Response},
+    v1::{
+        IndexRange, Job, JobSpec, ListResultsRequest, ListTasksRequest, ResultFile,
+        RetryJobRequest, TaskState,
+    },
 };
 use tokio::time::timeout;
 use tonic::{Code, Extensions, Status};
 
+use self::reads::{Listing, Read};
 use super::{below_grid, pages};
 use crate::{
     api::{Frontend, status},
@@ -26,14 +28,9 @@ use crate::{
 
 /// The inputs that aren't checked within this time are taken to exist.
 const CHECK_TIME: Duration = Duration::from_secs(2);
-/// The most distinct sources of one request that are checked.
-const MAX_SOURCES: usize = 64;
 /// The pages of one job's results that are checked. Its first tasks' results are usually the first to expire.
 const MAX_PAGES: usize = 5;
 const MAX_CONCURRENT_REQUESTS: usize = 16;
-
-/// The `job:` inputs of a request, by their job and, if they name one, their task.
-type Sources = BTreeMap<(u64, Option<u64>), Vec<Source>>;
 
 impl Frontend {
     /// Refuses a submit, plan, schedule or retry whose tasks would read something that has expired.
@@ -66,13 +63,14 @@ impl Frontend {
             // A job holds on to the rows that it reads, so only results can be gone.
             let job = self.job(extensions, retry.job_id).await.ok()?;
             let spec = job.spec.filter(|_| job.retry_obstacle.is_empty())?;
-            let named = named_sources(std::slice::from_ref(&*spec));
-            return self.find_expired_result(extensions, &named).await;
+            let mut reads = reads::of_specs(std::slice::from_ref(&*spec));
+            self.narrow_to_retried(extensions, retry, &mut reads).await;
+            return self.find_expired_result(extensions, reads).await;
         }
 
-        let named = named_sources(specs_of(request));
-        for source in &named {
-            if let Some(job_id) = inputs::rows_of(source)
+        let reads = reads::of_specs(specs_of(request));
+        for read in &reads {
+            if let Some(job_id) = inputs::rows_of(read.text)
                 && let Ok(job) = self.job(extensions, job_id).await
                 && has_lost_rows(&job)
             {
@@ -81,22 +79,72 @@ impl Frontend {
                 ));
             }
         }
-        self.find_expired_result(extensions, &named).await
+        self.find_expired_result(extensions, reads).await
+    }
+
+    /// Leaves only the readers that a retry selects, as far as one page lists them.
+    async fn narrow_to_retried(
+        &self,
+        extensions: &Extensions,
+        retry: &RetryJobRequest,
+        reads: &mut Vec<Read<'_>>,
+    ) {
+        let selects_by_state = retry.failed_only || !retry.states.is_empty();
+        let selects_some = selects_by_state || !retry.ranges.is_empty();
+        let selects_twins = retry.ranges.is_empty() && !retry.wait_again_for.is_empty();
+        let depends_on_index = reads.iter().any(|read| !read.readers.is_empty());
+        if !depends_on_index || !(selects_some || selects_twins) {
+            return;
+        }
+
+        let retried = if selects_twins {
+            Vec::new()
+        } else {
+            self.selected_tasks(extensions, retry).await
+        };
+        reads.retain(|read| read.readers.is_empty() || !retried.is_empty());
+        for read in reads.iter_mut().filter(|read| !read.readers.is_empty()) {
+            read.readers.clone_from(&retried);
+        }
+    }
+
+    async fn selected_tasks(
+        &self,
+        extensions: &Extensions,
+        retry: &RetryJobRequest,
+    ) -> Vec<IndexRange> {
+        let states = if retry.failed_only {
+            vec![TaskState::Failed.into()]
+        } else {
+            retry.states.clone()
+        };
+        let list = Request::ListTasks(ListTasksRequest {
+            job_id: retry.job_id,
+            ranges: retry.ranges.clone(),
+            states,
+            ..ListTasksRequest::default()
+        });
+
+        let Ok(Response::ListTasks(page)) = self.unary(extensions, list).await else {
+            return Vec::new();
+        };
+        Vec::from_iter(
+            page.tasks
+                .iter()
+                .map(|task| reads::run(task.index, task.index)),
+        )
     }
 
     async fn find_expired_result(
         &self,
         extensions: &Extensions,
-        named: &[String],
+        reads: Vec<Read<'_>>,
     ) -> Option<String> {
-        for ((job_id, index), sources) in by_task(named) {
-            if let Some(file) = self
-                .first_expired(extensions, job_id, index, &sources)
-                .await
-            {
+        for listing in Listing::all(reads) {
+            if let Some(file) = self.first_expired(extensions, &listing).await {
                 return Some(format!(
-                    "the result `{}` of task {job_id}.{} has expired or was cleaned",
-                    file.path, file.index
+                    "the result `{}` of task {}.{} has expired or was cleaned",
+                    file.path, listing.job_id, file.index
                 ));
             }
         }
@@ -106,10 +154,9 @@ impl Frontend {
     async fn first_expired(
         &self,
         extensions: &Extensions,
-        job_id: u64,
-        index: Option<u64>,
-        sources: &[Source],
+        listing: &Listing,
     ) -> Option<ResultFile> {
+        let job_id = listing.job_id;
         if !is_settled(&self.job(extensions, job_id).await.ok()?) {
             return None;
         }
@@ -121,28 +168,33 @@ impl Frontend {
         let place = self.place(extensions, find).await.ok()?;
         below_grid(&place)?;
 
-        let only_task = index.map(|index| IndexRange {
-            first: index,
-            last: index,
-            step: 1,
-        });
         let mut list = ListResultsRequest {
             job_id,
-            ranges: Vec::from_iter(only_task),
+            ranges: listing.tasks.clone(),
             ..ListResultsRequest::default()
         };
+        let mut files = Vec::new();
         for _ in 0..MAX_PAGES {
-            let page = pages::published(self, extensions, &place, &list)
+            let mut page = match pages::published(self, extensions, &place, &list).await {
+                Ok(page) => page,
+                // The readers may have indexes that the job lacks.
+                Err(status) if status.code() == Code::NotFound && !list.ranges.is_empty() => {
+                    list.ranges.clear();
+                    continue;
+                }
+                Err(_) => return None,
+            };
+
+            page.files.retain(|file| listing.may_take(file));
+            mark(&self.member.bucket, &place, &mut page.files)
                 .await
                 .ok()?;
+            files.append(&mut page.files);
 
-            let mut files = page.files;
-            files.retain(|file| sources.iter().any(|source| source.takes(&file.path)));
-            mark(&self.member.bucket, &place, &mut files).await.ok()?;
-
-            let expired = files.into_iter().find(|file| file.expired);
-            if expired.is_some() || page.next_page_token.is_empty() {
-                return expired;
+            let is_complete = page.next_page_token.is_empty();
+            let lost = listing.lost(&files, is_complete);
+            if lost.is_some() || is_complete {
+                return lost.cloned();
             }
             list.page_token = page.next_page_token;
         }
@@ -162,32 +214,6 @@ pub(super) fn specs_of(request: &Request) -> &[JobSpec] {
         Request::SetSchedule(schedule) => &schedule.specs,
         _ => &[],
     }
-}
-
-/// The distinct sources that name the results or rows of jobs outside the request.
-fn named_sources(specs: &[JobSpec]) -> Vec<String> {
-    let names_job = |input: &&Input| {
-        let mut schemes = [inputs::JOB_SCHEME, inputs::ROWS_SCHEME].into_iter();
-        input.jobs_back == 0 && schemes.any(|scheme| input.source.starts_with(scheme))
-    };
-
-    let all = specs.iter().flat_map(|spec| &spec.inputs);
-    let distinct: BTreeSet<&String> = all.filter(names_job).map(|input| &input.source).collect();
-    distinct.into_iter().take(MAX_SOURCES).cloned().collect()
-}
-
-fn by_task(named: &[String]) -> Sources {
-    let mut sources = Sources::new();
-    for source in named.iter().filter_map(|text| Source::parse(text)) {
-        let index = match source.tasks() {
-            SourceTasks::One(index) => Some(index),
-            SourceTasks::All | SourceTasks::SameIndex | SourceTasks::Unknown => None,
-        };
-        if let Some(job) = source.job() {
-            sources.entry((job, index)).or_default().push(source);
-        }
-    }
-    sources
 }
 
 fn has_lost_rows(job: &Job) -> bool {
