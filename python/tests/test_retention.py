@@ -253,3 +253,37 @@ def test_results_of_calls_fail_no_other_job(own_grid: millgrid.DevClient, caplog
 
     own_grid.submit(WRITE, outputs=["r.txt"], hold=True)
     assert "your results take over 80% of their quota of 1 GiB" in caplog.text
+
+
+def test_only_the_tasks_that_would_run_need_their_inputs(client: millgrid.DevClient) -> None:
+    source = client.submit(WRITE, array="1-2", outputs=["r.txt"]).wait(120)
+    inputs = [f"job:{source.id}.{{index}}/r.txt"]
+    reader = client.submit(["test", "{index}", "=", "2"], array="1-2", inputs=inputs).wait(120)
+    (lost,) = (client.grid.state / "s3/dev/.millgrid/results").glob(f"*/*/{source.id}/2/r.txt")
+    lost.unlink()
+
+    assert client.submit(["cat", "r.txt"], array="1", inputs=inputs).wait(120).state == "succeeded"
+    run(client, "retry", str(reader.id), "--failed")
+    reader.wait(120)
+
+    problem = f"task {source.id}.2 has expired"
+    assert problem in command_line(client, "retry", f"{reader.id}.2").stderr
+    for array in ("2", "1-3"):
+        with pytest.raises(millgrid.Refused, match=problem):
+            client.submit(["true"], array=array, inputs=inputs)
+
+
+def test_a_file_in_the_directory_of_calls_is_an_ordinary_result(client: millgrid.DevClient, tmp_path: Path) -> None:
+    def stored(job: millgrid.Job) -> tuple[int, int]:
+        until(lambda: any(one.job_id == job.id for one in client.storage().jobs))
+        (found,) = (one for one in client.storage().jobs if one.job_id == job.id)
+        return found.result_bytes, found.call_result_bytes
+
+    script = "mkdir millgrid_results; head -c 3000000 /dev/zero > millgrid_results/a"
+    for _ in range(2):
+        job = client.submit(["sh", "-c", script], outputs=["**"], reuse=True).wait(120)
+        assert stored(job) == (3_000_000, 0)
+
+    assert job.fetch(tmp_path) == [tmp_path / "millgrid_results/a"]
+    reader = client.submit(["test", "-s", "a"], inputs={"a": f"job:{job.id}/millgrid_results/a"})
+    assert reader.wait(120).state == "succeeded"

@@ -6,6 +6,7 @@
 //!
 //! *Invariant*: no job or task can cause a file outside the task's directory to be read or written.
 
+pub mod call_results;
 pub mod checkpoint;
 pub mod environments;
 pub mod failure;
@@ -134,6 +135,9 @@ impl ResolvedOutput {
     /// The object that the file at `path` becomes.
     fn object(&self, glob: &Glob, path: &str) -> Result<ObjectUrl, StageFailure> {
         let mut object = ObjectUrl::parse(&self.prefix)?;
+        if self.escapes(path) {
+            object.key.push(call_results::ESCAPE);
+        }
         object.key.push_str(
             path.strip_prefix(glob.folder())
                 .filter(|_| !self.to_grid)

@@ -4,9 +4,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use proto::{
-    results::is_call_result,
-    v1::{Cause, GetResultQuotaRequest, Output, ResultQuota, job_service_client::JobServiceClient},
+use proto::v1::{
+    Cause, GetResultQuotaRequest, Output, ResultQuota, job_service_client::JobServiceClient,
 };
 use tokio::time::timeout;
 use worker_core::{AttemptError, Key, Task};
@@ -19,7 +18,11 @@ use crate::{
         connection::{Coordinators, RefusedError, request_of},
         session_record::SessionRecord,
     },
-    stage::{ResolvedOutput, Stage, StageFailure, failure::staging},
+    stage::{
+        ResolvedOutput, Stage, StageFailure,
+        call_results::{LARGE_RESULTS, is_of_calls},
+        failure::staging,
+    },
 };
 
 /// An answer serves further tasks for this long.
@@ -27,10 +30,6 @@ const ANSWER_LIFE: Duration = Duration::from_secs(30);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Long enough for a change of leader.
 const QUOTA_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The optional output in which Python calls leave large results. Most calls have none, so a full quota doesn't keep
-/// them from starting.
-const CALL_RESULTS: &str = "millgrid_results/*";
 
 /// The checks, with their recent answers.
 pub struct Destinations {
@@ -211,8 +210,9 @@ pub fn lacks_room(output: &Output, quota_at_start: Option<&ResultQuota>) -> bool
     holds_call_results(output) && quota_at_start.is_some_and(|quota| is_full(output, quota))
 }
 
+/// Most calls have no large result, so a full quota doesn't keep them from starting.
 fn holds_call_results(output: &Output) -> bool {
-    output.to_grid && output.optional && output.glob == CALL_RESULTS
+    output.to_grid && output.optional && output.glob == LARGE_RESULTS
 }
 
 fn is_full(output: &Output, quota: &ResultQuota) -> bool {
@@ -223,7 +223,9 @@ fn is_full(output: &Output, quota: &ResultQuota) -> bool {
 /// The name and the used bytes of the allowance that an output counts against.
 fn allowance_of(output: &Output, quota: &ResultQuota) -> (&'static str, u64) {
     match quota.call_bytes {
-        Some(call_bytes) if is_call_result(&output.glob) => ("results of calls", call_bytes),
+        Some(call_bytes) if is_of_calls(&output.glob, output.optional) => {
+            ("results of calls", call_bytes)
+        }
         _ => ("results", quota.used_bytes),
     }
 }

@@ -4,10 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use proto::{
     internal::{call_request, call_response},
-    results::is_call_result,
     v1::{
         Allowance, AttemptKey, GetCallerRequest, GetResultQuotaRequest, GetStorageRequest,
-        ListOwnersRequest, ResultQuota, Storage,
+        ListOwnersRequest, Output, ResultQuota, Storage,
     },
 };
 use tokio::time::timeout;
@@ -111,8 +110,8 @@ impl Frontend {
         let mut has_archives = false;
         for spec in specs_of(request) {
             for output in spec.outputs.iter().filter(|output| output.to_grid) {
-                has_calls |= is_call_result(&output.glob);
-                has_results |= !is_call_result(&output.glob);
+                has_calls |= is_of_calls(output);
+                has_results |= !is_of_calls(output);
             }
             has_archives |= !spec.archives.is_empty() || spec.task_files.is_some();
         }
@@ -163,6 +162,11 @@ impl Frontend {
             _ => Err(status::internal("an answer of another kind")),
         }
     }
+}
+
+/// Whether the Python package has added an output for the results of calls. Workers store only its files as such.
+fn is_of_calls(output: &Output) -> bool {
+    output.glob == "millgrid_values/*" || (output.glob == "millgrid_results/*" && output.optional)
 }
 
 /// The text names no amount, so that a client can tell a repeated warning from a new one.

@@ -65,6 +65,10 @@ pub(in crate::stage) fn select(
         }
 
         for selected in found {
+            if output.leaves_to_calls(&selected.path, outputs) {
+                continue;
+            }
+
             let is_new = claim_url(&mut paths_by_url, &selected, output)?;
             if is_new {
                 all.push(selected);

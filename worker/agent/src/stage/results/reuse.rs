@@ -347,6 +347,10 @@ fn targets(
     for output in outputs {
         let glob = output.parse_glob()?;
         for (path, entry) in files.iter().filter(|(path, _)| glob.names(Path::new(path))) {
+            if output.leaves_to_calls(path, outputs) {
+                continue;
+            }
+
             let target = output.object(&glob, path)?;
             let other = targets.insert(
                 target.to_string(),

@@ -320,3 +320,39 @@ fn links_can_not_make_a_walk_endless() {
     let failure = select(directory.path(), &[output("0/**", "s3://o/")]).unwrap_err();
     assert!(failure.detail.contains("too many files"), "{failure}");
 }
+
+#[test]
+fn only_the_output_of_calls_writes_keys_that_count_as_theirs() {
+    let directory = tempfile::tempdir().unwrap();
+    for name in ["millgrid_results", "_millgrid_results", "millgrid_values"] {
+        fs::create_dir(directory.path().join(name)).unwrap();
+        fs::write(directory.path().join(name).join("a"), "").unwrap();
+    }
+
+    let keys = |place: &str, globs: &[&str]| {
+        let prefix = format!("s3://b/{place}7/");
+        let outputs = Vec::from_iter(globs.iter().map(|glob| ResolvedOutput {
+            to_grid: true,
+            optional: true,
+            ..output(glob, &prefix)
+        }));
+
+        let selected = select(directory.path(), &outputs).unwrap();
+        let key = |file: &Selected| file.object.to_string().replace(&prefix, "");
+        Vec::from_iter(selected.iter().map(key)).join(" ")
+    };
+    let of_grid = proto::results::job_prefix(proto::results::PUBLISHED, "ann", "c", 1);
+
+    assert_eq!(
+        keys(&of_grid, &["**"]),
+        "__millgrid_results/a _millgrid_results/a _millgrid_values/a"
+    );
+    assert_eq!(
+        keys(&of_grid, &["**", "millgrid_results/*"]),
+        "__millgrid_results/a _millgrid_values/a millgrid_results/a"
+    );
+    assert_eq!(
+        keys("home/ann/results/c/1/", &["**"]),
+        "_millgrid_results/a millgrid_results/a millgrid_values/a"
+    );
+}
