@@ -91,7 +91,27 @@ def test_a_name_stays_with_the_result_that_had_it_first(grid: Grid, out: Path) -
 
     grid.objects = named_objects("cd4.csv")
     grid.fetch(out, 2, replace=True)
-    assert list(tree(out).values()) == ["cd4.csv"]
+    assert tree(out) == {"cd4.csv": "cd4.csv"}
+
+
+def test_a_renamed_result_gets_its_name_once_the_earlier_one_is_gone(
+    grid: Grid, out: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    grid.objects = named_objects("Result.csv", "Res/A", "Edited")
+    grid.fetch(out)
+    (out / "Edited").write_text("mine")
+
+    grid.objects = named_objects("result.csv", "res/a", "edited")
+    written = grid.fetch(out, 2, replace=True)
+    assert written[1:] == [out / "res/a", out / "result.csv"]
+    assert sorted(tree(out)) == ["Edited", written[0].name, "res/a", "result.csv"]
+    assert "changed 1 name " in caplog.text
+
+    (out / "Edited").unlink()
+    grid.requests.clear()
+    grid.fetch(out, 2)
+    assert tree(out) == originals(out) == {name: name for name in grid.objects}
+    assert grid.requests == []
 
 
 def test_a_file_of_the_user_in_another_case_is_kept(grid: Grid, out: Path) -> None:

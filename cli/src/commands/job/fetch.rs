@@ -224,8 +224,18 @@ impl Fetch<'_> {
             self.context.note(remark);
         }
 
-        let downloaded = downloaded?;
+        let mut downloaded = downloaded?;
         settled?;
+        for object in &mut downloaded.objects {
+            if let Some(place) = &mut object.local_path {
+                *place = fetched.renames.apply(place);
+                let has_own_name = Path::new(place).ends_with(directory::unreserved(&object.path));
+                object.renamed = object
+                    .renamed
+                    .map(|was_renamed| was_renamed && !has_own_name);
+            }
+        }
+
         self.check_complete(&downloaded, &fetched)?;
         Ok(downloaded.objects)
     }

@@ -24,7 +24,7 @@ from .disk import Disk
 from .fetched import Arrival, Fetched, entry_of
 from .listing import Selection
 from .movable import Movable
-from .names import Names, warn_of_changed
+from .names import Names, Renames, warn_of_changed
 from .placing import Mover, Places
 from .provenance import FetchedProvenance
 from .record import FetchedAttempt, FetchedFile, FetchedJob, Record, files_of
@@ -171,7 +171,9 @@ class Directory:
             with self._lock():
                 try:
                     self._complete_record(fetched, successors)
+                    self._take_freed_names(fetched)
                 finally:
+                    warn_of_changed(fetched.files())
                     finished = fetched.settled if fetched.is_finished else ()
                     self.staging.close(finished, discards_all=self.replaces and fetched.is_finished)
 
@@ -257,7 +259,6 @@ class Directory:
             Kind.OVERWROTE_FILES.log(f"overwrote {counted(count, 'file')} of {origin} in `{self.shown}`")
         for warning in fetched.kept.warnings():
             log(warning)
-        warn_of_changed(fetched.files())
 
     def _complete_record(self, fetched: Fetched, successors: Successors) -> None:
         """Brings the record's statuses up to date, and takes the files out of it that are gone or replaced."""
@@ -306,6 +307,32 @@ class Directory:
 
         current.add(job.with_files([*own.tasks, *job.tasks], own.table or job.table))
         self._write(current)
+
+    def _take_freed_names(self, fetched: Fetched) -> None:
+        """Renames those of a complete fetch's files and directories whose own names are free."""
+        # The links of a checkpoint lead to the changed names.
+        has_links = any(file.link is not None for file in fetched.files())
+        if not fetched.is_finished or fetched.missing or has_links:
+            return
+
+        renames = Renames(self.path, self.names.disk, fetched.files())
+        current = None
+        with contextlib.suppress(OSError, ValueError):
+            current = self._read() if renames else None
+        if current is None:
+            return
+
+        def renamed(jobs: list[FetchedJob]) -> list[FetchedJob]:
+            return [job.with_files(map(renames.apply_to, job.tasks), job.table) for job in jobs]
+
+        meanwhile = Record(jobs=[job.with_files(job.tasks, job.table) for job in current.jobs])
+        meanwhile.suspend(lambda file: renames.apply(file.path) != file.path)
+        meanwhile.pending += renamed(meanwhile.pending)
+        self._write(meanwhile)
+
+        renames.carry_out()
+        fetched.attempts = {key: renames.apply_to(task) for key, task in fetched.attempts.items()}
+        self._write(Record(jobs=renamed(current.jobs)))
 
     def _own_entry(self, current: Record, fetched: Fetched) -> FetchedJob:
         """The files of this fetch, without those that another one has replaced since."""

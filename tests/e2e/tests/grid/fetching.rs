@@ -168,6 +168,16 @@ fn results_get_names_that_the_disk_accepts_and_keep_them() {
 
     again.complains(&["3 files needed no download"]);
     assert_eq!(shell("ls -A got").stdout.lines().count(), 2);
+
+    let script = "mkdir Res; echo new > Res/cd4.csv";
+    shell(&format!("millgrid run --out Res/ -- sh -c '{script}'")).ok();
+    let replaced = shell("millgrid fetch last --to got --replace -o json").ok();
+    assert_eq!(replaced.json()[0]["local_path"], "Res/cd4.csv");
+    assert_eq!(replaced.json()[0]["renamed"], false);
+    assert_eq!(shell("find got/* -type f").stdout, "got/Res/cd4.csv\n");
+    shell("millgrid fetch last --to got")
+        .ok()
+        .complains(&["1 file needed no download"]);
 }
 
 #[test]

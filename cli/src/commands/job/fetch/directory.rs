@@ -4,6 +4,7 @@
 //! Anything else in the way is kept. A file of the user's stays the user's, even if a result equals it.
 
 mod commit;
+mod freed_names;
 mod strays;
 
 use std::{
@@ -29,7 +30,7 @@ use cli_base::{
     view::{counted, warning},
 };
 
-pub(super) use self::commit::INTERVAL as COMMIT_INTERVAL;
+pub(super) use self::{commit::INTERVAL as COMMIT_INTERVAL, freed_names::Renames};
 use super::{
     fetched::Fetched,
     movable::Movable,
@@ -207,13 +208,16 @@ impl<'a> Directory<'a> {
         }
         remarks.extend(fetched.kept.warning());
 
+        let _lock = self.lock.take(self.path);
+        let completed = self
+            .complete_record(fetched, &successors, remarks)
+            .and_then(|()| self.take_freed_names(fetched));
+
         let renamed = fetched.files().filter(|file| file.original_path.is_some());
         let mut changed = Vec::from_iter(renamed.map(|file| (file.original(), file.path.as_str())));
         changed.sort_unstable();
         remarks.extend(warning::changed_names(&changed));
 
-        let _lock = self.lock.take(self.path);
-        let completed = self.complete_record(fetched, &successors, remarks);
         if fetched.is_finished {
             self.staging.close(&fetched.settled, self.replaces);
         } else {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use super::{
+    directory::Renames,
     kept::Kept,
     record::{FetchedAttempt, FetchedFile, FetchedJob, Status},
     selection::{Listing, Selection},
@@ -36,6 +37,8 @@ pub(super) struct Fetched {
     /// The overwritten results of other jobs with `--each-file`, each with its job's title. They may have successors.
     pub displaced: Vec<(String, Origin)>,
     pub kept: Kept,
+    /// The places that got their own names back at the end.
+    pub renames: Renames,
     /// Whether all tasks of the job have succeeded.
     pub has_all_tasks: bool,
     /// Whether all pages were listed and downloaded.

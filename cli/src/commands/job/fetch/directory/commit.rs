@@ -287,7 +287,7 @@ impl<'a> Places<'a> {
 }
 
 /// `a` and `a/b` for `a/b/c`.
-fn parents(path: &str) -> impl Iterator<Item = &str> {
+pub(super) fn parents(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').map(move |(end, _)| &path[..end])
 }
 
