@@ -96,6 +96,10 @@ def test_a_decomposed_name_gets_a_hint(client: millgrid.Client, tmp_path: Path) 
     with pytest.raises(millgrid.JobFailed, match="in another Unicode form"):
         job.wait(60).raise_for_status()
 
+    job = client.submit(["cat", "in/caf\u00e9.csv"], inputs={"in": tmp_path})
+    with pytest.raises(millgrid.JobFailed, match="in another Unicode form"):
+        job.wait(60).raise_for_status()
+
 
 def test_output_survives_a_pipe_that_is_not_utf_8(client: millgrid.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     pipe = io.BytesIO()

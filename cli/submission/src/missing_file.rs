@@ -3,7 +3,12 @@
 mod output_directory;
 mod spelling;
 
-use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Duration};
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use cli_base::{
     connection::context::Context,
@@ -14,7 +19,7 @@ use cli_base::{
 use proto::v1::{Cause, Job, JobSpec, LogStream, ReadLogsRequest};
 use tokio::time::timeout;
 
-use super::{archive, script};
+use super::{archive, script, sent_files};
 
 /// The ways in which shells and interpreters say that a file is missing, in lower case.
 const MISSING_FILE_PHRASES: [&str; 6] = [
@@ -37,7 +42,7 @@ const SHEBANG_BYTES: usize = 256;
 enum Presence {
     /// It was among the task's inputs, or the task ran in this directory.
     Present,
-    /// It was shipped if the current directory is the job's project.
+    /// It was shipped if its local directory is the job's project.
     Likely,
     /// It wasn't sent, and this is the way to send it.
     Absent(String),
@@ -105,28 +110,46 @@ pub async fn hint(job: &Job, grid: &client::Grid, context: &Context) {
         tell!("hint: {}", one_line(&advice));
         return;
     }
-    let has_sent_files =
-        !(spec.archives.is_empty() && spec.files.is_empty() && spec.inputs.is_empty());
-    if has_sent_files && let Some(advice) = spelling::advice(&errors, Path::new(".")) {
+    if let Some(advice) = spelling::advice(&errors, &origins(spec)) {
         tell!("hint: {}", one_line(&advice));
         return;
     }
-    let Some(path) = missing_file(&errors, |path| Path::new(path).is_file()) else {
+
+    let here = PathBuf::from(".");
+    let project = sent_files::project_directory(spec);
+    let directory_with = |path: &str| {
+        let mut directories = project.iter().chain([&here]);
+        directories.find(|directory| directory.join(path).is_file())
+    };
+    let Some(path) = missing_file(&errors, |path| directory_with(path).is_some()) else {
         return;
     };
+    let directory = directory_with(&path).unwrap_or(&here);
 
     let is_shared = path.starts_with('/') && context.config.dev;
     let presence = if is_shared {
         Presence::Present
     } else {
-        presence(&path, spec)
+        presence(&path, directory, spec)
     };
-    if let Some(advice) = advice(&path, use_of(&path, &errors), presence) {
+    if let Some(advice) = advice(&path, directory, use_of(&path, &errors), presence) {
         tell!("hint: {}", one_line(&advice));
     }
 }
 
-fn presence(path: &str, spec: &JobSpec) -> Presence {
+/// The local paths of what a job was sent. If this machine has no note of them, they may be in the current directory.
+fn origins(spec: &JobSpec) -> Vec<(&str, PathBuf)> {
+    let mut origins = sent_files::origins(spec);
+    let has_other_files =
+        origins.len() < spec.archives.len() + spec.files.len() || !spec.inputs.is_empty();
+    if has_other_files {
+        origins.push((".", PathBuf::from(".")));
+    }
+    origins
+}
+
+/// Whether a task had the file that is at `path` below the local `directory`.
+fn presence(path: &str, directory: &Path, spec: &JobSpec) -> Presence {
     let file = Path::new(path.trim_start_matches("./"));
     let mut destinations = (spec.files.iter().map(|one| &one.path))
         .chain(spec.inputs.iter().map(|one| &one.path))
@@ -148,15 +171,18 @@ fn presence(path: &str, spec: &JobSpec) -> Presence {
         return absent("send this directory with the job: `--ship .`");
     }
 
-    let Some(lines) = archive::lines_to_ship(Path::new("."), file) else {
+    let Some(lines) = archive::lines_to_ship(directory, file) else {
         return absent("put it into the directory that you ship, or send it with `--in`");
     };
     if lines.is_empty() {
         return Presence::Likely;
     }
-    let steps = lines
-        .iter()
-        .map(|(line, file)| format!("the line `{line}` to `{}`", file.display()));
+    let here = std::env::current_dir().unwrap_or_default();
+    let steps = lines.iter().map(|(line, file)| {
+        let file = here.join(directory).join(file);
+        let file = file.strip_prefix(&here).unwrap_or(&file);
+        format!("the line `{line}` to `{}`", file.display())
+    });
     absent(&format!(
         "to ship it, append {}",
         Vec::from_iter(steps).join(", and ")
@@ -182,10 +208,10 @@ fn use_of(path: &str, errors: &str) -> Use {
     }
 }
 
-fn advice(path: &str, used_as: Use, presence: Presence) -> Option<String> {
+fn advice(path: &str, directory: &Path, used_as: Use, presence: Presence) -> Option<String> {
     if let Presence::Absent(way) = presence {
         let then = match used_as {
-            Use::ProgramName => format!(", and run it as `{}`", command_for(path)),
+            Use::ProgramName => format!(", and run it as `{}`", command_for(path, directory)),
             Use::ProgramPath | Use::Other => String::new(),
         };
         return Some(format!(
@@ -196,11 +222,11 @@ fn advice(path: &str, used_as: Use, presence: Presence) -> Option<String> {
     if used_as == Use::ProgramName {
         return Some(format!(
             "a program without a `/` is looked up on the worker's PATH, not in the task's directory; write `{}`",
-            command_for(path)
+            command_for(path, directory)
         ));
     }
     if used_as == Use::ProgramPath
-        && let Some(problem) = interpreter_problem(path)
+        && let Some(problem) = interpreter_problem(path, directory)
     {
         return Some(problem);
     }
@@ -214,9 +240,9 @@ fn advice(path: &str, used_as: Use, presence: Presence) -> Option<String> {
 }
 
 /// The command that runs a file of the task's directory.
-fn command_for(name: &str) -> String {
-    let is_executable =
-        fs::metadata(name).is_ok_and(|found| found.permissions().mode() & 0o100 != 0);
+fn command_for(name: &str, directory: &Path) -> String {
+    let is_executable = fs::metadata(directory.join(name))
+        .is_ok_and(|found| found.permissions().mode() & 0o100 != 0);
     if is_executable {
         return format!("./{name}");
     }
@@ -228,8 +254,8 @@ fn command_for(name: &str) -> String {
 }
 
 /// The reason why a script that is there may not be found: the kernel reports a missing interpreter in the same words.
-fn interpreter_problem(path: &str) -> Option<String> {
-    let start = files::read_bounded(Some(Path::new(path)), SHEBANG_BYTES).ok()?;
+fn interpreter_problem(path: &str, directory: &Path) -> Option<String> {
+    let start = files::read_bounded(Some(&directory.join(path)), SHEBANG_BYTES).ok()?;
     let start = String::from_utf8_lossy(&start);
     let line = start.strip_prefix("#!")?.split('\n').next()?;
 
@@ -286,7 +312,8 @@ mod tests {
 
     #[test]
     fn a_file_that_was_sent_is_never_called_absent() {
-        let hint = |errors, presence| advice("fit.py", use_of("fit.py", errors), presence);
+        let hint =
+            |errors, presence| advice("fit.py", Path::new("."), use_of("fit.py", errors), presence);
 
         for errors in ["fit.py not found", "sh: 1: fit.py: not found"] {
             for presence in [Presence::Present, Presence::Likely] {

@@ -118,6 +118,20 @@ pub(crate) fn project_directory(spec: &JobSpec) -> Option<PathBuf> {
     Some(sent.path)
 }
 
+/// The local file or directory behind each of a job's destinations, as far as they were sent from this machine.
+pub(crate) fn origins(spec: &JobSpec) -> Vec<(&str, PathBuf)> {
+    let archives = spec
+        .archives
+        .iter()
+        .map(|one| (&one.path, archive_key(one)));
+    let files = spec.files.iter().map(|one| (&one.path, file_key(one)));
+
+    let origin = |key: &str| Some(read_note(key)?.pop()?.path);
+    let sent = archives.chain(files);
+    sent.filter_map(|(destination, key)| Some((destination.as_str(), origin(&key)?)))
+        .collect()
+}
+
 impl Edits {
     /// The warnings for a retry with this change, about the edited files of which it runs the old copies.
     pub fn warnings(&mut self, job: &Job, change: Option<&JobChange>) -> Vec<String> {

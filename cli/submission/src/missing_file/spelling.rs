@@ -7,11 +7,16 @@ use std::{
 
 use cli_base::local::disk::decomposed;
 
-/// The hint, if `errors` miss a file that `directory` has under another spelling.
-pub(super) fn advice(errors: &str, directory: &Path) -> Option<String> {
+/// The hint, if `errors` miss a file that was sent under another spelling. `origins` has the local path of each destination.
+pub(super) fn advice(errors: &str, origins: &[(&str, PathBuf)]) -> Option<String> {
+    let sent_as = |path: &str| {
+        let mut origins = origins.iter();
+        origins.find_map(|(destination, local)| sent_spelling(destination, local, path))
+    };
+
     let errors = unescaped(errors);
-    let asked = super::missing_file(&errors, |path| other_spelling(directory, path).is_some())?;
-    let stored = other_spelling(directory, &asked)?;
+    let asked = super::missing_file(&errors, |path| sent_as(path).is_some())?;
+    let stored = sent_as(&asked)?;
 
     let difference = if decomposed(&stored) == decomposed(asked.trim_start_matches("./")) {
         "in another Unicode form, with accents joined to their letters or apart from them"
@@ -22,6 +27,27 @@ pub(super) fn advice(errors: &str, directory: &Path) -> Option<String> {
         "the task asked for `{asked}`, but the file here is spelled {difference}: `{stored}`. On the worker these are two \
          names; rename the file to `{asked}`"
     ))
+}
+
+/// [`other_spelling`] for a path in the task's directory, to which `local` was sent as `destination`.
+fn sent_spelling(destination: &str, local: &Path, path: &str) -> Option<String> {
+    let destination = Path::new(destination.trim_start_matches("./"));
+    let path = Path::new(path.trim_start_matches("./"));
+    if destination == Path::new(".") {
+        return other_spelling(local, path.to_str()?);
+    }
+
+    let is_directory = local.is_dir();
+    let (remote, local) = if is_directory {
+        (destination, local)
+    } else {
+        (destination.parent()?, local.parent()?)
+    };
+    let stored = remote.join(other_spelling(
+        local,
+        path.strip_prefix(remote).ok()?.to_str()?,
+    )?);
+    (is_directory || stored == destination).then(|| stored.display().to_string())
 }
 
 /// The path under which a file is stored, if that is not `path` and this machine or a Mac would open it by `path`.
@@ -81,7 +107,7 @@ mod tests {
         let project = tempfile::tempdir().unwrap();
         fs::create_dir(project.path().join("data")).unwrap();
         fs::write(project.path().join("data/cafe\u{301}.csv"), "").unwrap();
-        let hint = |errors: &str| advice(errors, project.path());
+        let hint = |errors: &str| advice(errors, &[(".", project.path().to_owned())]);
 
         for errors in [
             "cat: data/caf\u{e9}.csv: No such file or directory",
@@ -93,5 +119,14 @@ mod tests {
         }
         assert_eq!(hint("cat: data/cafe\u{301}.csv: No such file"), None);
         assert_eq!(hint("cat: data/cafe.csv: No such file"), None);
+
+        let errors = "cat: in/caf\u{e9}.csv: No such file or directory";
+        for (destination, local) in [
+            ("in", "data"),
+            ("in/cafe\u{301}.csv", "data/cafe\u{301}.csv"),
+        ] {
+            let hint = advice(errors, &[(destination, project.path().join(local))]).unwrap();
+            assert!(hint.contains("`in/cafe\u{301}.csv`"), "{hint}");
+        }
     }
 }

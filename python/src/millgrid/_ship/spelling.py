@@ -6,6 +6,7 @@ The rules are the command line's (`cli/submission/src/missing_file/spelling.rs`)
 from __future__ import annotations
 
 import os
+import posixpath
 import re
 import unicodedata
 from pathlib import Path
@@ -18,18 +19,41 @@ _COMPLAINT = re.compile(r"no such file|not found|can't open|cannot open|cannot f
 
 def advice(spec: jobs.JobSpec, errors: str) -> str:
     """The hint, if `errors` miss a file that the job's project or inputs have under another spelling; else empty."""
-    if not (spec.archives or spec.files or spec.inputs):
-        return ""
-    projects = [path for one in spec.archives if one.path == "." for path in sent.paths(sent.archive_key(one))]
-    directory = projects[0] if projects else Path()
+    origins = _origins(spec)
 
     complaints = filter(_COMPLAINT.search, _unescaped(errors).splitlines())
     # A line begins with the name of the program that complains, and Python makes a script's path absolute.
     words = (word for line in complaints for word in re.split(r"""[ '"`:,]""", line.split(": ", 1)[-1]))
     for asked in (word.rpartition("/work/")[2].removeprefix("./") for word in words):
-        if stored := _other_spelling(directory, asked):
-            return _hint(asked, stored)
+        for destination, local in origins:
+            if stored := _sent_spelling(destination, local, asked):
+                return _hint(asked, stored)
     return ""
+
+
+def _origins(spec: jobs.JobSpec) -> list[tuple[str, Path]]:
+    """The local path of each destination. If this machine has no note of one, it may be in the current directory."""
+    keys = [(one.path, sent.archive_key(one)) for one in spec.archives]
+    keys += [(one.path, sent.file_key(one)) for one in spec.files]
+    origins = [(destination, path) for destination, key in keys for path in sent.paths(key)]
+
+    has_other_files = len(origins) < len(keys) or bool(spec.inputs)
+    return [*origins, (".", Path())] if has_other_files else origins
+
+
+def _sent_spelling(destination: str, local: Path, path: str) -> str | None:
+    """`_other_spelling` for a path in the task's directory, to which `local` was sent as `destination`."""
+    destination = posixpath.normpath(destination)
+    if destination == ".":
+        return _other_spelling(local, path)
+
+    is_directory = os.path.isdir(local)
+    remote = posixpath.join(destination if is_directory else posixpath.dirname(destination), "")
+    if not path.startswith(remote):
+        return None
+
+    below = _other_spelling(local if is_directory else local.parent, path.removeprefix(remote))
+    return remote + below if below and (is_directory or remote + below == destination) else None
 
 
 def _hint(asked: str, stored: str) -> str:

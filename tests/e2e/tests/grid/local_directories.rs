@@ -54,3 +54,30 @@ fn outward_links_are_copied_with_warnings_unless_they_are_kept() {
         assert!(!kept.stderr.contains(kind), "{}", kept.stderr);
     }
 }
+
+#[test]
+fn hints_look_for_a_missing_file_where_it_was_sent_from() {
+    let grid = Grid::shared();
+    let project = grid.file("hinted");
+    std::fs::create_dir(&project).unwrap();
+    for (name, text) in [
+        ("cafe\u{301}.csv", ""),
+        ("left.csv", ""),
+        (".millgridignore", "left.csv"),
+    ] {
+        std::fs::write(project.join(name), text).unwrap();
+    }
+
+    for (arguments, hint) in [
+        ("--ship hinted -- cat caf\u{e9}.csv", "another Unicode form"),
+        (
+            "--in hinted:in -- cat in/caf\u{e9}.csv",
+            "another Unicode form",
+        ),
+        ("--ship hinted -- cat left.csv", "`hinted/.millgridignore`"),
+    ] {
+        grid.shell(&format!("millgrid run {arguments}"))
+            .exits(1)
+            .complains(&[hint]);
+    }
+}
