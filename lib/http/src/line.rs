@@ -7,6 +7,7 @@ mod body;
 mod exchange;
 mod patience;
 mod pool;
+mod proxy_login;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +28,7 @@ pub use reqwest::Body;
 use tokio::time::Instant;
 use url::Url;
 
-use self::{exchange::Exchange, patience::Limits, pool::Pool};
+use self::{exchange::Exchange, patience::Limits, pool::Pool, proxy_login::ProxyLogin};
 pub use self::{
     patience::{MAX_OUTAGE, Patience, STALL_TIME},
     pool::MAX_CONNECTIONS,
@@ -63,8 +64,10 @@ pub enum Stall {
 
 /// The way to send one request.
 pub struct Manner {
-    /// The time after which it is given up, as long as no request has got through.
+    /// The time after which it is given up, as long as the server has accepted no connection.
     pub first_contact: Duration,
+    /// Whether the caller can get the data in another way, so that a server which only accepts connections isn't awaited.
+    pub has_detour: bool,
     /// Whether the response's body is part of each try, for callers that can't continue one that breaks off.
     pub reads_whole: bool,
     /// Replaces the line's own connections.
@@ -87,6 +90,9 @@ struct Shared {
     last_failure: Mutex<Option<String>>,
     pool: Mutex<Arc<Pool>>,
     was_reached: AtomicBool,
+    proxy_login: ProxyLogin,
+    /// The proxy's refusal of its login. Later requests fail at once, so that the password isn't sent again.
+    proxy_refusal: OnceLock<String>,
     /// The reason why a connection has last failed.
     connection_failure: Mutex<Option<String>>,
     /// The longest silence of a large body that did arrive.
@@ -96,7 +102,7 @@ struct Shared {
 /// The reason to give up, with the failure of the last try.
 #[derive(Debug, thiserror::Error)]
 pub enum LineError {
-    /// No request has got through yet.
+    /// No request has got through yet, or the proxy has refused its login.
     #[error("{0}")]
     Unreached(String),
     /// The line worked, and has been down for [`MAX_OUTAGE`].
@@ -129,13 +135,15 @@ impl Line {
             last_failure: Mutex::default(),
             pool: Mutex::new(Pool::first()),
             was_reached: AtomicBool::new(false),
+            proxy_login: ProxyLogin::default(),
+            proxy_refusal: OnceLock::new(),
             connection_failure: Mutex::default(),
             drain_time: Mutex::default(),
         }))
     }
 
-    /// Repeats a request until its response begins, with any status but those of a busy server. As long as no request has
-    /// got through, it gives up after `first_contact`.
+    /// Repeats a request until its response begins, with any status but those of a busy server. As long as the server has
+    /// accepted no connection, it gives up after `first_contact`.
     pub async fn send(
         &self,
         request: Request<Bytes>,
@@ -143,6 +151,7 @@ impl Line {
     ) -> Result<Response<Pieces>, LineError> {
         let manner = Manner {
             first_contact,
+            has_detour: false,
             reads_whole: false,
             carrier: None,
         };

@@ -15,7 +15,7 @@ use client::Piece;
 use futures::StreamExt;
 use millgrid_http::{
     StatusCode,
-    line::{Line, Pieces, Request},
+    line::{Line, Manner, Pieces, Request},
 };
 use proto::v1::{LogLink, LogStream, ReadLogsRequest};
 use tokio::time::{Instant, timeout_at};
@@ -209,7 +209,13 @@ async fn open(routes: &LogRoutes, url: &str, offset: u64) -> Option<Pieces> {
     let request = Request::get(url).header("range", format!("bytes={offset}-"));
     let request = request.body(Bytes::new()).ok()?;
 
-    let Ok(response) = routes.s3.send(request, FIRST_CONTACT).await else {
+    let manner = Manner {
+        first_contact: FIRST_CONTACT,
+        has_detour: true,
+        reads_whole: false,
+        carrier: None,
+    };
+    let Ok(response) = routes.s3.send_with(request, manner).await else {
         routes.is_s3_unreachable.store(true, Ordering::Relaxed);
         return None;
     };

@@ -13,12 +13,15 @@ use futures::{
     stream,
 };
 use reqwest::{Method, StatusCode, header::CONTENT_LENGTH};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::MutexGuard,
+    time::{Instant, sleep, timeout},
+};
 use url::Url;
 
 use super::{
     Body, Line, LineError, Manner, Patience, Pieces, Request, Response, Stall, body::Sending, lock,
-    pool::Pool,
+    pool::Pool, proxy_login,
 };
 use crate::Failure;
 
@@ -81,6 +84,7 @@ impl<'a> Exchange<'a> {
         let mut patience = Patience::new(self.line, self.manner.first_contact);
 
         loop {
+            let turn = self.take_turn().await?;
             let pool = self.line.pool();
             let sending = Sending::new(&self.request, &shared.on_sent);
             let answer = self.try_once(&pool, &sending, &mut patience).await;
@@ -100,12 +104,33 @@ impl<'a> Exchange<'a> {
                 Err(TryError::GivenUp(error)) => return Err(error),
                 Err(TryError::Failed(failure)) => failure,
             };
+            let was_reached = shared.was_reached.load(Relaxed);
+            if let Some(refusal) = proxy_login::refusal(&failure, &self.url, was_reached) {
+                let _ = shared.proxy_refusal.set(refusal.clone());
+                return Err(LineError::Unreached(refusal));
+            }
+            drop(turn);
+
             match failure {
                 Failure::Authorities(_) => return Err(LineError::Unreached(failure.to_string())),
                 Failure::Status { .. } => patience.back_off(),
                 _ => {}
             }
             patience.pause(failure.to_string()).await?;
+        }
+    }
+
+    /// Lets tries pass a proxy one by one until it has accepted its login, and none after it has refused that.
+    async fn take_turn(&self) -> Result<Option<MutexGuard<'a, ()>>, LineError> {
+        let shared = &self.line.0;
+        let mut turn = None;
+        if !shared.was_reached.load(Relaxed) {
+            turn = shared.proxy_login.turn(&self.url).await;
+        }
+
+        match shared.proxy_refusal.get() {
+            Some(refusal) => Err(LineError::Unreached(refusal.clone())),
+            None => Ok(turn.filter(|_| !shared.was_reached.load(Relaxed))),
         }
     }
 
@@ -119,6 +144,11 @@ impl<'a> Exchange<'a> {
         let response = self.head(pool, allowed_silence, sending, patience).await?;
 
         let status = response.status();
+        if proxy_login::is_challenge(&response) {
+            let host = self.url.authority().to_owned();
+            let status = StatusCode::PROXY_AUTHENTICATION_REQUIRED;
+            return Err(Failure::Status { host, status }.into());
+        }
         if is_busy(status) {
             let host = self.url.authority().to_owned();
             return Err(Failure::Status { host, status }.into());
@@ -163,6 +193,10 @@ impl<'a> Exchange<'a> {
                 patience.reach(sent.proven_bytes() as u64);
             }
             if sent.last_activity.elapsed() >= allowed_silence {
+                // A try without a connection would have failed by now, so the server is there, and may only be slow.
+                if !self.manner.has_detour {
+                    self.line.0.was_reached.store(true, Relaxed);
+                }
                 return Err(self.line.silent(&self.url, pool, allowed_silence).into());
             }
 

@@ -21,6 +21,8 @@ const FIRST_SILENCE: Duration = Duration::from_secs(8);
 const MAX_SILENCE: Duration = Duration::from_secs(64);
 /// The kernel's pauses between tries to connect double, so a longer wait would miss the end of an outage.
 const MAX_CONNECT_TIME: Duration = Duration::from_secs(16);
+/// A try to connect ends this long before the limit of silence, so that a try which reaches that limit was connected.
+const CONNECT_MARGIN: Duration = Duration::from_secs(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Pool {
@@ -96,7 +98,7 @@ impl Pool {
         let probes = self.silence.as_secs() / KEEPALIVE_INTERVAL.as_secs() - 1;
         let mut builder = transport::builder(&tls)
             .pool_max_idle_per_host(MAX_CONNECTIONS)
-            .connect_timeout(self.silence.min(MAX_CONNECT_TIME))
+            .connect_timeout(MAX_CONNECT_TIME.min(self.silence - CONNECT_MARGIN))
             .tcp_keepalive(KEEPALIVE_INTERVAL)
             .tcp_keepalive_interval(KEEPALIVE_INTERVAL)
             .tcp_keepalive_retries(probes as u32);

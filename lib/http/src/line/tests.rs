@@ -93,6 +93,7 @@ async fn send(line: &Line, url: &str, method: Method, bytes: usize) -> Result<u1
     let request = request.body(Bytes::from(vec![0; bytes])).unwrap();
     let manner = Manner {
         first_contact: MAX_OUTAGE,
+        has_detour: false,
         reads_whole: true,
         carrier: None,
     };
@@ -150,4 +151,38 @@ async fn a_proxy_without_s3_is_given_up_and_later_requests_do_not_wait_again() {
 
     let later = send(&line, &server(Habit::Buffers), Method::GET, 0).await;
     assert!(matches!(later, Err(LineError::Lost(_))), "{later:?}");
+}
+
+#[tokio::test]
+async fn a_server_that_accepts_connections_gets_the_whole_limit_for_its_first_answer() {
+    let limits = Limits {
+        outage: Pool::first().silence() + Duration::from_secs(1),
+        ..LIMITS
+    };
+    let error = async |habit: Habit, has_detour: bool| {
+        let line = Line::with_limits(limits, None, Arc::new(|_| ()), Arc::new(|_| ()));
+        let request = Request::get(server(habit)).body(Bytes::new()).unwrap();
+        let manner = Manner {
+            first_contact: Duration::ZERO,
+            has_detour,
+            reads_whole: false,
+            carrier: None,
+        };
+        line.send_with(request, manner).await.err().unwrap()
+    };
+
+    let (slow, unconnected, avoidable) = futures::join!(
+        error(Habit::NeverAnswers, false),
+        error(Habit::NeverShakesHands, false),
+        error(Habit::NeverAnswers, true),
+    );
+    assert!(matches!(slow, LineError::Lost(_)), "{slow:?}");
+    assert!(
+        matches!(unconnected, LineError::Unreached(_)),
+        "{unconnected:?}"
+    );
+    assert!(
+        matches!(avoidable, LineError::Unreached(_)),
+        "{avoidable:?}"
+    );
 }

@@ -17,7 +17,7 @@ use millgrid_http::{
     line::{Body, Carrier, Line, Manner, Pieces, Request, Response},
 };
 
-/// The endpoint is the user's own setting, so one that never answered is probably wrong.
+/// The endpoint is the user's own setting, so one that accepts no connection is probably wrong.
 const FIRST_CONTACT: Duration = Duration::from_millis(1_500);
 
 /// A client with the same settings and credentials that uses `line`.
@@ -56,6 +56,7 @@ impl HttpConnector for LineConnector {
 
         let manner = Manner {
             first_contact: FIRST_CONTACT,
+            has_detour: false,
             reads_whole: !is_download,
             carrier: has_dot_segment.then(|| carrier(self.verbatim.clone())),
         };
