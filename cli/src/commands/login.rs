@@ -68,16 +68,19 @@ impl CredentialDirectory {
             )
             .hint("use letters, digits, `-` and `_`"));
         }
-        let file = config::user_file().ok_or_else(|| {
-            Failure::usage("", "HOME is not set, so the certificate can't be stored")
-                .hint("set HOME to a directory that you own")
-        })?;
-        Ok(Self(file.with_file_name("identity").join(context)))
+        Ok(Self(user_file()?.with_file_name("identity").join(context)))
     }
 
     fn file(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
+}
+
+fn user_file() -> Result<PathBuf, Failure> {
+    config::user_file().ok_or_else(|| {
+        Failure::usage("", "HOME is not set, so the certificate can't be stored")
+            .hint("set HOME to a directory that you own")
+    })
 }
 
 /// The inputs of a login: the grid's endpoints, the authority to trust, and a proof of identity.
@@ -111,14 +114,12 @@ pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
         cert: directory.file("cert.pem"),
         key: directory.file("key.pem"),
     };
-    contexts::write_private(&fields.ca, &inputs.ca_pem)?;
-    contexts::write_private(&fields.key, &key)?;
-    contexts::write_private(&fields.cert, &issued.chain)?;
-
-    let file = config::user_file().ok_or_else(|| {
-        Failure::local("there is no HOME any more").hint("set HOME to a directory that you own")
-    })?;
-    contexts::write(&file, &name, &fields, true)?;
+    let pems = contexts::LoginPems {
+        ca: &inputs.ca_pem,
+        cert: &issued.chain,
+        key: &key,
+    };
+    contexts::write_login(&user_file()?, &name, &fields, &pems)?;
 
     let until = local(moment(issued.expire_time));
     context.note(&format!(
@@ -310,10 +311,7 @@ pub fn logout(context: &Context) -> Result<(), Failure> {
                 .hint("name another with `--context`"),
         );
     }
-    fs::remove_dir_all(&folder.0).map_err(|error| Failure::file("remove", &folder.0, &error))?;
-    if let Some(file) = config::user_file() {
-        contexts::remove(&file, &name)?;
-    }
+    contexts::remove_login(&user_file()?, &name, &folder.0)?;
     context.note(&format!("removed the context `{name}` and its certificate"));
     Ok(())
 }

@@ -152,6 +152,11 @@ impl Connections {
         self.credentials.current()
     }
 
+    /// The holder of the certificate in the files, if that is another user than this client.
+    pub(crate) fn other_user(&self) -> Option<String> {
+        self.credentials.other_user()
+    }
+
     /// The URL of an endpoint.
     pub(crate) fn url(&self, slot: usize) -> &str {
         &self.slots[slot].url

@@ -1,4 +1,6 @@
 //! The certificates of a client, which follow their files: a command may run for longer than a certificate lives.
+//!
+//! *Invariant*: a client never becomes another user.
 
 use std::{
     fs,
@@ -13,7 +15,7 @@ use rustls::{
 };
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-use crate::{Settings, certificate_validity, renewal_window};
+use crate::{Settings, certificate_name, certificate_validity, renewal_window};
 
 /// The files are read at most once in this time.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(250);
@@ -60,7 +62,7 @@ impl Credentials {
         }
     }
 
-    /// The certificates for a new connection. Files that are gone or half written change nothing.
+    /// The certificates for a new connection. Files that are gone, half written or another user's change nothing.
     pub fn current(&self) -> Arc<Pems> {
         let (looked, known) = &mut *self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(files) = self
@@ -69,13 +71,20 @@ impl Credentials {
             .filter(|_| looked.elapsed() >= RELOAD_INTERVAL)
         {
             *looked = Instant::now();
-            if let Some(pems) =
-                Pems::read(files).filter(|pems| *pems != **known && pems.are_usable())
-            {
+            let is_successor = |pems: &Pems| {
+                *pems != **known && pems.are_usable() && known.other_user(pems).is_none()
+            };
+            if let Some(pems) = Pems::read(files).filter(is_successor) {
                 *known = Arc::new(pems);
             }
         }
         Arc::clone(known)
+    }
+
+    /// The holder of the certificate in the files, if that is another user than this client.
+    pub fn other_user(&self) -> Option<String> {
+        self.current()
+            .other_user(&Pems::read(self.files.as_ref()?)?)
     }
 }
 
@@ -88,6 +97,17 @@ impl Pems {
             cert: read(&files.cert)?,
             key: read(&files.key)?,
         })
+    }
+
+    /// The name of the certificate's holder.
+    pub fn name(&self) -> Option<String> {
+        certificate_name(&self.cert)
+    }
+
+    /// The holder of another certificate, unless that is the holder of this one.
+    fn other_user(&self, other: &Self) -> Option<String> {
+        let own = self.name()?;
+        other.name().filter(|name| *name != own)
     }
 
     /// Whether there is an authority, and the key is the certificate's.

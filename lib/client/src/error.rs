@@ -215,6 +215,8 @@ fn seconds(duration: &Duration) -> String {
 pub(crate) enum TryError {
     /// The connection failed before any answer arrived.
     Transport(String),
+    /// The direct route has never worked, and the proxy refuses its login.
+    NoRoute(String),
     /// The certificates don't go together.
     Identity(String),
     /// The coordinator is of another cluster.

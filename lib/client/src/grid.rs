@@ -128,7 +128,7 @@ struct CallFailures<'a> {
     request_id: &'a str,
     started: Instant,
     best: BestFailure,
-    /// The endpoints with a certificate or cluster mismatch. Once that is all of them, retrying is useless.
+    /// The endpoints with a certificate or cluster mismatch, or without a route. Once that is all of them, retrying is useless.
     mismatched: BTreeSet<usize>,
     has_warned_of_other_cluster: bool,
 }
@@ -161,6 +161,15 @@ impl<'a> CallFailures<'a> {
             TryError::Transport(why) => {
                 self.best
                     .learn(BestFailure::Nobody(format!("{url}: {why}")));
+            }
+            TryError::NoRoute(why) => {
+                self.best
+                    .learn(BestFailure::Nobody(format!("{url}: {why}")));
+
+                self.mismatched.insert(slot);
+                if self.mismatched.len() >= connections.len() {
+                    return Err(self.into_error());
+                }
             }
             TryError::Identity(problem) => {
                 self.best.learn(BestFailure::Stranger {
@@ -412,6 +421,15 @@ impl Grid {
         let retry_at = Instant::now() + LOGIN_RETRY_INTERVAL;
 
         while *self.connections.pems() == *ended {
+            if let Some(other) = self.connections.other_user() {
+                let own = ended.name().unwrap_or_default();
+                return Err(Error::Identity {
+                    endpoint: self.connections.url(slot).to_owned(),
+                    problem: format!(
+                        "your login as {own} has ended, and its context is now logged in as {other}; log in as {own}, and run this again"
+                    ),
+                });
+            }
             if deadline.instant().is_some_and(|at| Instant::now() >= at) {
                 return Err(Error::Identity {
                     endpoint: self.connections.url(slot).to_owned(),

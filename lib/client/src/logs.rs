@@ -168,6 +168,7 @@ impl Logs {
                         last_refusal = Some(answer);
                     }
                     TryError::Transport(_)
+                    | TryError::NoRoute(_)
                     | TryError::Identity(_)
                     | TryError::OtherCluster { .. }
                     | TryError::Silence => {}

@@ -26,7 +26,7 @@ pub struct Proxy {
     exceptions: String,
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Server {
     /// `HOST:PORT`.
     address: String,

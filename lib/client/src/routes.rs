@@ -6,7 +6,10 @@
 
 use std::{
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -41,6 +44,8 @@ pub(crate) struct ProxyRoute {
     pending: Mutex<Option<Handshake>>,
     /// The reason why the latest handshake failed.
     problem: Mutex<Option<String>>,
+    /// Whether the direct route has ever worked.
+    was_direct: AtomicBool,
 }
 
 /// A handshake through the proxy, which runs until it ends or is dropped.
@@ -75,6 +80,7 @@ impl ProxyRoute {
             proxy,
             pending: Mutex::default(),
             problem: Mutex::default(),
+            was_direct: AtomicBool::new(false),
         }
     }
 
@@ -88,7 +94,11 @@ impl ProxyRoute {
         let resumed = lock(&self.pending).take().filter(|one| one.pems == *pems);
         let mut handshake = resumed.unwrap_or_else(|| self.start(endpoint, pems));
 
-        let direct = pin!(dial(endpoint.clone(), pems.clone(), None, reply_timeout));
+        let direct = pin!(async {
+            let dialled = dial(endpoint.clone(), pems.clone(), None, reply_timeout).await;
+            self.was_direct.fetch_or(dialled.is_ok(), Ordering::Relaxed);
+            dialled
+        });
         let trouble = match select(direct, &mut handshake.task).await {
             Either::Left((direct, _)) => match direct {
                 Ok(dialled) => return Ok(dialled),
@@ -120,8 +130,10 @@ impl ProxyRoute {
         let problem = lock(&self.problem);
         let problem = problem.as_deref().unwrap_or("it doesn't answer");
         let both = |direct: String| format!("{direct}; through {}: {problem}", self.proxy);
+        let has_no_route = self.proxy.refuses_login() && !self.was_direct.load(Ordering::Relaxed);
         match direct {
             TryError::Identity(direct) => TryError::Identity(both(direct)),
+            TryError::Transport(direct) if has_no_route => TryError::NoRoute(both(direct)),
             TryError::Transport(direct) => TryError::Transport(both(direct)),
             other => other,
         }

@@ -1,6 +1,7 @@
 //! Selects the grid from flags, the environment, `./.millgrid.toml` and `~/.config/millgrid/config.toml`, in this order.
 
 pub mod contexts;
+pub mod lock;
 pub mod origins;
 pub mod project;
 
@@ -8,11 +9,13 @@ use std::{
     collections::BTreeMap,
     env, io,
     path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use proto::inside::TOKEN_VARIABLE;
 use serde::Deserialize;
 
+use self::lock::LoginLock;
 use crate::{
     connection::{
         globals::{Globals, given},
@@ -91,6 +94,8 @@ pub struct Config {
     files: Vec<File>,
     /// The tunnels that were opened for the endpoints.
     tunnels: Tunnels,
+    /// The latest credentials of the user who began this command.
+    own_credentials: Arc<Mutex<Option<client::Settings>>>,
 }
 
 /// `~/.config/millgrid/config.toml`; none without a home.
@@ -252,6 +257,7 @@ fn resolve(globals: &Globals, files: &[File], in_dev: bool) -> Result<Config, Fa
         doubt: None,
         files: files.to_vec(),
         tunnels: Tunnels::default(),
+        own_credentials: Arc::default(),
     })
 }
 
@@ -304,8 +310,22 @@ impl Config {
         })
     }
 
-    /// The client's settings with the endpoints as they are written; certificates and keys are read here.
+    /// The client's settings with the endpoints as they are written; certificates and keys are read here. If another user
+    /// has logged in since they were first read, the earlier ones stay.
     pub fn credentials(&self) -> Result<client::Settings, Failure> {
+        let stored = self.stored_credentials()?;
+        let name = |settings: &client::Settings| client::certificate_name(&settings.cert_pem);
+
+        let mut own = self
+            .own_credentials
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        own.take_if(|own| name(own).is_none() || name(own) == name(&stored));
+        Ok(own.get_or_insert(stored).clone())
+    }
+
+    /// Like [`Self::credentials`], but as the files have them now.
+    pub(super) fn stored_credentials(&self) -> Result<client::Settings, Failure> {
         if let Some(doubt) = self.doubt {
             return Err(doubt.failure(Path::new(project::FILE)));
         }
@@ -334,9 +354,13 @@ impl Config {
             files::read_settings(path)
                 .map_err(|error| Failure::file(&format!("read --{option}"), path, &error))
         };
+
+        let lock = self.cert.as_deref().and_then(LoginLock::for_reading);
         let ca = read("ca", &self.ca)?;
         let cert = read("cert", &self.cert)?;
         let key = read("key", &self.key)?;
+        drop(lock);
+
         let mut settings = client::Settings::new(self.endpoints.clone(), ca, cert, key);
         if let (Some(ca), Some(cert), Some(key)) =
             (self.ca.clone(), self.cert.clone(), self.key.clone())

@@ -7,6 +7,7 @@ use std::{
 
 use toml_edit::{Array, DocumentMut, Item, Table, TableLike, value};
 
+use super::lock::LoginLock;
 use crate::{failure::Failure, local::files};
 
 /// The fields of a context to write.
@@ -21,6 +22,16 @@ pub struct ContextFields {
     pub key: PathBuf,
 }
 
+/// The content of a login's files.
+pub struct LoginPems<'a> {
+    /// The grid's authorities.
+    pub ca: &'a str,
+    /// The certificate, and the issuer's behind it.
+    pub cert: &'a str,
+    /// The certificate's private key.
+    pub key: &'a str,
+}
+
 /// Writes a context of this name, and has it used from now on with `current`.
 ///
 /// # Errors
@@ -31,7 +42,32 @@ pub fn write(
     context: &ContextFields,
     current: bool,
 ) -> Result<(), Failure> {
-    change(path, |document| {
+    change(path, context_edit(name, context, current))
+}
+
+/// Writes the files of a login and its context, which is used from now on. No other login comes in between.
+///
+/// # Errors
+/// As [`write()`].
+pub fn write_login(
+    path: &Path,
+    name: &str,
+    context: &ContextFields,
+    pems: &LoginPems<'_>,
+) -> Result<(), Failure> {
+    let _lock = LoginLock::for_writing(path)?;
+    write_private(&context.ca, pems.ca)?;
+    write_private(&context.key, pems.key)?;
+    write_private(&context.cert, pems.cert)?;
+    rewrite(path, context_edit(name, context, true))
+}
+
+fn context_edit(
+    name: &str,
+    context: &ContextFields,
+    current: bool,
+) -> impl FnOnce(&mut DocumentMut) -> Option<()> {
+    move |document| {
         let contexts = document.entry("context").or_insert_with(implicit);
         let contexts = contexts.as_table_like_mut()?;
         let one = contexts
@@ -51,7 +87,7 @@ pub fn write(
             put(document.as_table_mut(), "current", value(name));
         }
         Some(())
-    })
+    }
 }
 
 /// The names of the contexts in one file.
@@ -102,7 +138,21 @@ pub fn remove(path: &Path, name: &str) -> Result<(), Failure> {
     if !path.exists() {
         return Ok(());
     }
-    change(path, |document| {
+    change(path, removal(name))
+}
+
+/// Removes the directory of a login, and its context.
+///
+/// # Errors
+/// As [`write()`].
+pub fn remove_login(path: &Path, name: &str, directory: &Path) -> Result<(), Failure> {
+    let _lock = LoginLock::for_writing(path)?;
+    fs::remove_dir_all(directory).map_err(|error| Failure::file("remove", directory, &error))?;
+    rewrite(path, removal(name))
+}
+
+fn removal(name: &str) -> impl FnOnce(&mut DocumentMut) -> Option<()> {
+    move |document| {
         if let Some(contexts) = document.get_mut("context") {
             contexts.as_table_like_mut()?.remove(name);
         }
@@ -117,7 +167,7 @@ pub fn remove(path: &Path, name: &str) -> Result<(), Failure> {
             document.set_trailing(comment + &behind);
         }
         Some(())
-    })
+    }
 }
 
 /// A table without a header of its own: `[context.lab]` implies `[context]`.
@@ -128,6 +178,12 @@ fn implicit() -> Item {
 }
 
 fn change(path: &Path, edit: impl FnOnce(&mut DocumentMut) -> Option<()>) -> Result<(), Failure> {
+    let _lock = LoginLock::for_writing(path)?;
+    rewrite(path, edit)
+}
+
+/// Edits the file. The caller holds the lock.
+fn rewrite(path: &Path, edit: impl FnOnce(&mut DocumentMut) -> Option<()>) -> Result<(), Failure> {
     let old = files::if_there(fs::read_to_string(path))
         .map_err(|error| Failure::file("read", path, &error))?;
     let old = old.unwrap_or_default();

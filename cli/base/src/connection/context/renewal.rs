@@ -3,7 +3,7 @@
 //! connections of this command and of all others find it.
 
 use std::{
-    env,
+    env, fs,
     ops::Range,
     time::{Duration, SystemTime},
 };
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use crate::{
-    connection::config::{Config, contexts},
+    connection::config::{Config, contexts, lock::LoginLock},
     failure::Failure,
     local::user_state,
     terminal,
@@ -49,13 +49,15 @@ pub async fn start(config: &Config, quiet: bool) {
         return;
     };
 
-    let mut keeper = LoginKeeper::new(config.clone(), quiet);
+    let mut keeper = LoginKeeper::new(config.clone(), login.name(), quiet);
     keeper.maintain(&login).await;
 
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            if let Some(login) = Login::read(&keeper.config) {
+            if let Some(login) = Login::read(&keeper.config)
+                && keeper.is_own(&login)
+            {
                 keeper.maintain(&login).await;
                 keeper.tell_state();
             }
@@ -83,7 +85,7 @@ impl Login {
             return None;
         }
 
-        let settings = config.credentials().ok()?;
+        let settings = config.stored_credentials().ok()?;
         Some(Self {
             window: client::renewal_window(&settings.cert_pem)?,
             end: client::login_end(&settings.cert_pem),
@@ -115,6 +117,10 @@ impl Login {
         self.window.contains(&SystemTime::now()) && !is_last_certificate
     }
 
+    fn name(&self) -> String {
+        client::certificate_name(&self.settings.cert_pem).unwrap_or_default()
+    }
+
     fn key(&self) -> String {
         String::from_utf8_lossy(&self.settings.key_pem).into_owned()
     }
@@ -123,6 +129,8 @@ impl Login {
 /// What one command has tried and said about its login.
 struct LoginKeeper {
     config: Config,
+    /// The user who began the command.
+    name: String,
     quiet: bool,
     token: Option<JoinToken>,
     /// Why the token can't work, as its last try has shown.
@@ -133,15 +141,17 @@ struct LoginKeeper {
     /// The end of the login that was warned of.
     warned_of: Option<SystemTime>,
     has_told_end: bool,
+    has_told_other_user: bool,
 }
 
 impl LoginKeeper {
-    fn new(config: Config, quiet: bool) -> Self {
+    fn new(config: Config, name: String, quiet: bool) -> Self {
         let token = env::var(TOKEN_VARIABLE)
             .ok()
             .and_then(|text| JoinToken::read(&text).ok());
         Self {
             config,
+            name,
             quiet,
             token,
             refusal: None,
@@ -150,7 +160,24 @@ impl LoginKeeper {
             has_renewal_failed: false,
             warned_of: None,
             has_told_end: false,
+            has_told_other_user: false,
         }
+    }
+
+    /// Whether the files still hold this command's user. Says once that they don't.
+    fn is_own(&mut self, login: &Login) -> bool {
+        let stored = login.name();
+        let is_own = stored == self.name;
+
+        if !is_own && !self.has_told_other_user {
+            let text = format!(
+                "the context is now logged in as {stored}; this command stays {} until its certificate ends",
+                self.name
+            );
+            terminal::note(self.quiet, &text);
+        }
+        self.has_told_other_user = !is_own;
+        is_own
     }
 
     async fn maintain(&mut self, login: &Login) {
@@ -265,7 +292,7 @@ async fn log_in(config: &Config, login: &Login, token: &JoinToken) -> Result<(),
     let issued = client::obtain(settings, &login.key(), Some(token.proof(""))).await?;
 
     // A command must never become another user halfway.
-    let name = client::certificate_name(&login.settings.cert_pem).unwrap_or_default();
+    let name = login.name();
     if issued.name != name {
         let message = format!("it belongs to {}, not to {name}", issued.name);
         return Err(Failure::denied(message).hint(LOGIN_HINT));
@@ -286,12 +313,17 @@ async fn renew(config: &Config, login: &Login) -> Result<(), Failure> {
 }
 
 fn store(config: &Config, login: &Login, chain: &str) -> Result<(), Failure> {
+    let (Some(cert), Some(key)) = (&config.cert, &config.key) else {
+        return Ok(());
+    };
+    let _lock = LoginLock::for_writing(cert)?;
+
     // A login in the meantime has brought another key, to which this certificate doesn't belong.
-    let has_same_key = config.credentials()?.key_pem == login.settings.key_pem;
-    match &config.cert {
-        Some(cert) if has_same_key => contexts::write_private(cert, chain),
-        _ => Ok(()),
+    let stored_key = fs::read(key).map_err(|error| Failure::file("read", key, &error))?;
+    if stored_key != login.settings.key_pem {
+        return Ok(());
     }
+    contexts::write_private(cert, chain)
 }
 
 fn local(time: SystemTime) -> String {
