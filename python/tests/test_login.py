@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import datetime
+import fcntl
 import json
+import os
+import sys
+from functools import partial
 from pathlib import Path
 
 import millgrid
 import pytest
-from logins import User, new_token
+from logins import Program, User, new_token, until
 from millgrid._base._wire import identity
 from millgrid._connection import tokens
 
@@ -121,3 +126,32 @@ def test_a_file_in_place_of_the_token_names_its_option(tmp_path: Path) -> None:
     (user.home / "ann.token").touch()
 
     assert "`token_file=` or `--token-file`" in user.module("login", "--token", "ann.token", code=2).stderr
+
+
+def test_logins_of_both_clients_take_turns(client: millgrid.DevClient, token: str, tmp_path: Path) -> None:
+    user = User(tmp_path / "ann")
+    lock = user.home / ".config/millgrid/.lock"
+    lock.parent.mkdir(parents=True)
+    programs = [[client.grid.program], [sys.executable, "-m", "millgrid"]]
+
+    def is_waiting(login: Program) -> bool:
+        assert login.process.poll() is None, login.output()
+        with contextlib.suppress(OSError):
+            return str(lock) in map(os.readlink, Path(f"/proc/{login.process.pid}/fd").iterdir())
+        return False
+
+    with contextlib.ExitStack() as stack:
+        with lock.open("w") as held:
+            fcntl.flock(held, fcntl.LOCK_EX)
+            logins = []
+            for number, program in enumerate(reversed(programs)):
+                words = [*program, "--context", f"lab{number}", "login", "--token", token]
+                logins.append(stack.enter_context(user.start(f"login{number}", *words)))
+                until(partial(is_waiting, logins[-1]))
+            assert not lock.with_name("identity").exists()
+
+        for login in logins:
+            login.succeeds()
+
+    for number, program in enumerate(programs):
+        assert "token:ann" in user.run(*program, "--context", f"lab{number}", "whoami").stdout

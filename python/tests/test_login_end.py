@@ -123,3 +123,45 @@ def test_commands_outlive_their_logins(world: World) -> None:
         sleeper.run(program, "cancel", running)
         assert "your login ended" not in unattended.succeeds()
         assert attended.succeeds().count("your login ended") == 1
+
+
+#: Makes a call before and after its user's next login, and then waits for a job.
+SUBMITTER = """
+import logging, sys, threading, millgrid
+told = threading.Event()
+logging.getLogger("millgrid").addFilter(lambda record: told.set() or True)
+client = millgrid.Client()
+with client.executor(python=sys.executable) as executor:
+    print("sum", executor.submit(sum, [1, 2]).result(), flush=True)
+    while not told.wait(0.1) and client.whoami().name == "token:ann":
+        pass
+    assert client.whoami().name == "token:ann"
+    print("sum", executor.submit(sum, [3, 4]).result(), flush=True)
+job = client.submit(["true"], hold=True)
+print("waiting", flush=True)
+job.wait()
+"""
+
+
+def test_programs_stay_their_user_after_a_login_as_another(world: World) -> None:
+    program = world.grid.program
+    user = world.user("ann")
+    user.run(program, "login", "--token", new_token(world.grid, "ann"))
+    running = user.run(program, "submit", "-o", "id", "--", "sh", "-c", "echo begun; sleep 600").stdout.strip()
+
+    with (
+        user.start("driver", sys.executable, "-c", SUBMITTER) as driver,
+        user.start("logs", program, "logs", "-f", running) as command,
+    ):
+        driver.says("sum 3")
+        command.says("begun")
+        user.run(program, "login", "--token", new_token(world.grid, "bob"))
+
+        driver.says("sum 7")
+        driver.says("waiting")
+        for one in (driver, command):
+            one.says("stays token:ann")
+
+        world.clock.advance(8 * DAY)
+        driver.says("it was that of token:ann, and its context is now logged in as token:bob")
+        command.says("your login as token:ann has ended")

@@ -8,6 +8,7 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import company
@@ -119,6 +120,56 @@ def test_a_refusal_names_the_proxy_without_its_password(
     assert f"the proxy 127.0.0.1:{network.proxy_port} (HTTPS_PROXY)" in failed.stderr
     assert expected in failed.stderr
     assert password not in failed.stderr
+
+
+#: Many downloads at once, by presigned URLs and with the user's own credentials.
+DOWNLOADS = """
+import os, sys
+from concurrent.futures import ThreadPoolExecutor
+from millgrid._base import proxies
+from millgrid._connection._config import Settings
+from millgrid._connection._storage import Storage
+from millgrid._transfer import connections
+from millgrid._transfer.ranges import Download
+
+proxies._TURN_SECONDS = 120
+
+def by_link(*options):
+    return connections.request(os.environ["AWS_ENDPOINT_URL_S3"] + "/dev/a", *options)
+
+opener = by_link if sys.argv[1] == "link" else Storage(Settings((), b"", b"", b"")).opener("s3://dev/a")
+with ThreadPoolExecutor(8) as pool:
+    list(pool.map(lambda _: list(Download(opener, 0).pieces()), range(8)))
+"""
+
+
+@pytest.mark.parametrize("status", [407, pytest.param(401, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("use", [*CLIENTS, "cp", "link", "boto3", "cp http", "link http", "boto3 http"])
+def test_a_wrong_password_is_sent_once(network: Company, tmp_path: Path, use: str, status: int) -> None:
+    requests: list[bytes] = []
+
+    def refuse(connection: socket.socket) -> None:
+        requests.append(connection.recv(1 << 16))
+        connection.sendall(f"HTTP/1.1 {status} No\r\nWWW-Authenticate: Basic\r\nContent-Length: 0\r\n\r\n".encode())
+
+    kind, _, scheme = use.partition(" ")
+    if kind in CLIENTS:
+        words = [*command(network, kind), "login", "--token", network.token(f"once-{kind}-{status}")]
+    elif kind == "cp":
+        words = [network.grid.program, "cp", "s3://dev/a", "a"]
+    else:
+        words = [sys.executable, "-c", DOWNLOADS, kind]
+
+    with company.serve(network.laptop.submit(socket.create_server, ("127.0.0.1", 0)).result(), refuse) as port:
+        url = f"http://ann:wrong-secret@127.0.0.1:{port}"
+        user = new_user(tmp_path / "ann", https_proxy=url, http_proxy=url, **network.s3_variables)
+        user.env["AWS_ENDPOINT_URL_S3"] = user.env["AWS_ENDPOINT_URL_S3"].replace("https", scheme or "https")
+        run = partial(subprocess.run, words, env=user.env, cwd=user.home, capture_output=True, text=True, timeout=120)
+        failed = network.laptop.submit(run).result()
+
+    assert len(requests) == 1, failed.stderr
+    assert "http://USER:PASSWORD@HOST:PORT" in failed.stderr
+    assert "wrong-secret" not in failed.stderr
 
 
 @contextlib.contextmanager

@@ -77,7 +77,10 @@ if TYPE_CHECKING:
 
 
 class Client:
-    """A grid, as your certificate lets you use it. Connects when it is first used; safe in threads and after a fork.
+    """A grid, as your certificate lets you use it. Connects when it is first used, and is safe in threads.
+
+    It stays the same user if another one logs in to its context. A forked child can use Millgrid only if no call or wait
+    was under way at the fork. Otherwise it gets a `ConfigurationError`; start it with `spawn`.
 
     Args:
         context: Of `~/.config/millgrid/config.toml` or `./.millgrid.toml`; the current one by default, else the grid

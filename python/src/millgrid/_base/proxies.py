@@ -6,18 +6,32 @@ The command line has the same rule. `lib/client/src/proxy/cases.txt` holds the c
 from __future__ import annotations
 
 import base64
+import contextlib
 import ipaddress
+import math
 import re
-from collections.abc import Mapping
+import threading
+import time
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from urllib.parse import unquote_to_bytes
+
+from . import system
 
 #: In each list, the first variable that isn't empty counts.
 _PROXY_VARIABLES = ("grpc_proxy", "https_proxy", "HTTPS_PROXY", "http_proxy")
 _EXCEPTION_VARIABLES = ("no_proxy", "NO_PROXY")
 
+#: The statuses with which proxies refuse a login.
+LOGIN_STATUSES = (401, 407)
+#: A refused login isn't sent again for this long.
+_REFUSAL_SECONDS = 15 * 60.0
+#: The longest time for which connections wait to see whether the proxy accepts the first one.
+_TURN_SECONDS = 5.0
+
 _DEFAULT_PORT = 80
 _MAX_PORT = 65535
+_FORM = "http://USER:PASSWORD@HOST:PORT"
 _URL = r"(?is)(?:http://|(?!.*://))(?:(?P<login>.*)@)?(?P<host>[\w.-]+|\[[0-9a-f:.]+\])(?::(?P<port>\d{1,5}))?(?:/.*)?"
 
 
@@ -34,6 +48,78 @@ class Proxy:
 
     def __str__(self) -> str:
         return f"the proxy {self.host}:{self.port} ({self.variable})" if self.host else f"the proxy in {self.variable}"
+
+
+class LoginRefused(OSError):
+    """A proxy wants another login."""
+
+    def __init__(self, status: int) -> None:
+        super().__init__(f"it answered with status {status}; it needs the right login, as in {_FORM}")
+        self.status = status
+
+
+class LoginGuard:
+    """Keeps a wrong password from being sent to a proxy again and again, which can lock its account."""
+
+    def __init__(self, *, has_password: bool) -> None:
+        self._goes_alone = has_password
+        self._lock = threading.Lock()
+        #: The monotonic time and the status of the last refusal.
+        self._refusal = (-math.inf, 0)
+        system.after_fork(self._after_fork)
+
+    def _after_fork(self) -> None:
+        self._lock = threading.Lock()
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the proxy has lately refused the login."""
+        return time.monotonic() < self._refusal[0] + _REFUSAL_SECONDS
+
+    @contextlib.contextmanager
+    def presenting(self) -> Iterator[None]:
+        """Surrounds code that sends the login. Until that has worked once, threads take turns.
+
+        Raises:
+            LoginRefused: The block has raised it, now or lately.
+        """
+        with contextlib.ExitStack() as turn:
+            lock = self._lock
+            if self._goes_alone and lock.acquire(timeout=_TURN_SECONDS):
+                turn.callback(lock.release)
+            if not self._goes_alone:
+                turn.close()
+            if self.is_refused:
+                raise LoginRefused(self._refusal[1])
+
+            try:
+                yield
+            except LoginRefused as refusal:
+                self._refusal = (time.monotonic(), refusal.status)
+                raise
+            self._goes_alone = False
+
+
+_guards: dict[tuple[str, str], LoginGuard] = {}
+
+
+def guard_of(address: str, login: str) -> LoginGuard:
+    """The one guard of this process for a login to the proxy at `HOST:PORT`."""
+    key = (address, login)
+    return _guards.get(key) or _guards.setdefault(key, LoginGuard(has_password=bool(login)))
+
+
+def check_answer(status: int, challenge: str) -> None:
+    """Raises `LoginRefused` if a forwarded request's status and `WWW-Authenticate` mean that. S3 asks for no Basic."""
+    if status == 407 or (status == 401 and challenge.lower().startswith("basic")):
+        raise LoginRefused(status)
+
+
+def check_tunnel_error(error: object) -> None:
+    """Raises `LoginRefused` if an error of `http.client` or urllib3 means that. Only its text has the status."""
+    found = re.search(r"Tunnel connection failed: (\d+)", str(error))
+    if found and int(found[1]) in LOGIN_STATUSES:
+        raise LoginRefused(int(found[1]))
 
 
 def for_coordinator(host: str, environ: Mapping[str, str]) -> Proxy | None:

@@ -41,6 +41,12 @@ def home(environ: Mapping[str, str] = os.environ) -> Path | None:
     return Path(named) if named else None
 
 
+def before_fork(prepare: Callable[[], object]) -> None:
+    """Calls `prepare` in the parent before every fork. Windows has none."""
+    if sys.platform != "win32":
+        os.register_at_fork(before=prepare)
+
+
 def after_fork(reset: Callable[[], object]) -> None:
     """Calls `reset` in the child of every fork. Windows has none."""
     if sys.platform != "win32":
@@ -212,6 +218,14 @@ def try_lock(descriptor: int) -> bool:
     except BlockingIOError:
         return False
     return True
+
+
+def unlock(descriptor: int) -> None:
+    """Ends a lock, even if the child of a fork has a copy of the descriptor. On Windows, closing that is enough."""
+    if sys.platform != "win32":
+        import fcntl
+
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
 
 
 def try_lock_directory(path: Path) -> int | None:

@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from .._base import system
+from .._errors import ConfigurationError
+from . import login_lock
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -140,6 +142,8 @@ class Renewal:
         self._files = files
         #: The files' content when they were last used. It differs from `current` where they can't be written.
         self._stored = first
+        #: The holder of the files' certificate, if that is another user than this client.
+        self.other_user = ""
         self._looked = time.monotonic()
         self._asked = 0.0
 
@@ -150,13 +154,17 @@ class Renewal:
         return None if window is None else min(max((window[1] - window[0]) / 20, _LOOK), _AGAIN)
 
     def follow_files(self) -> None:
-        """Takes what another program has put into the files. Files that are gone or half written change nothing."""
+        """Takes what another program has put into the files. Files that are gone, half written or another user's
+        change nothing."""
         if time.monotonic() < self._looked + _LOOK:
             return
         self._looked = time.monotonic()
         found = self._read()
         if self._files and found and found != self._stored and _are_usable(*self._files) and found == self._read():
-            self.current = self._stored = found
+            self._stored = found
+            self.other_user = found.name if self.current.name not in ("", found.name) else ""
+            if not self.other_user:
+                self.current = found
 
     def take_turn(self) -> bool:
         """Whether the caller is to ask for the next certificate now; true once in a `pause` at most."""
@@ -173,9 +181,12 @@ class Renewal:
         """Takes the successor of `shown`, unless a login has brought another key in the meantime."""
         if self.current.key == shown.key:
             self.current = replace(self.current, cert=chain)
-        found = self._read()
-        if self._files and found and found.key == shown.key:
-            _replace(self._files[1], chain)
+        if not self._files:
+            return
+        with contextlib.suppress(ConfigurationError), login_lock.for_writing(self._files[1]):
+            found = self._read()
+            if found and found.key == shown.key:
+                _replace(self._files[1], chain)
 
     def _read(self) -> Certificate | None:
         try:

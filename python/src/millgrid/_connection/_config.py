@@ -14,7 +14,7 @@ from typing import Any
 from .._base import system
 from .._base._warnings import warn
 from .._errors import ConfigurationError
-from . import _project, _tunnel, relogin, tokens
+from . import _project, _tunnel, login_lock, relogin, tokens
 from ._certificate import Certificate, validity
 from .config_file import beside, parse
 
@@ -113,8 +113,9 @@ def load(
         return Settings(endpoints, b"", b"", b"", values.get("queue") or "", dev)
     endpoints = dialable(endpoints)
     default_dev = not choice.is_by_endpoint and name == DEV_CONTEXT
-    pem = {option: read_pem(option, path) for option, path in paths.items()}
     ca_file, cert_file, key_file = (Path(path or "").absolute() for path in paths.values())
+    with login_lock.for_reading(cert_file):
+        pem = {option: read_pem(option, path) for option, path in paths.items()}
     kept = (ca_file, cert_file, key_file)
     if not _can_log_in(Certificate(pem["ca"], pem["cert"], pem["key"]), cert_file, environ):
         _look_at_certificate(pem["cert"])

@@ -6,6 +6,8 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from .._base import system
+
 if TYPE_CHECKING:
     from .._api._client import Client
 
@@ -57,3 +59,11 @@ def leave(left: Client) -> None:
     """Undoes `enter`."""
     with _lock:
         _named.remove(left)
+
+
+def _after_fork() -> None:
+    global _lock
+    _lock = threading.Lock()
+
+
+system.after_fork(_after_fork)

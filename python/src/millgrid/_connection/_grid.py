@@ -14,6 +14,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import grpc
@@ -25,7 +26,7 @@ from .._base._version import USER_AGENT
 from .._base._wire import GET_HISTORY, GET_MEMBER, ISSUE_CERTIFICATE, Message, Method, Req, Res, identity, jobs, status
 from .._base.dropping import when_dropped
 from .._transfer import patience, threads
-from . import _tunnel
+from . import _tunnel, forks
 from ._certificate import Certificate, Renewal
 from ._cluster import Belonging
 from ._config import SOCKET, TASK_TOKEN, Settings
@@ -139,7 +140,20 @@ class _Connection:
         self.belongs = False
         self._methods: dict[str, Any] = {}
 
-    def function(self, method: Method[Req, Res], kind: str = "unary_unary") -> Any:
+    def ask(self, method: Method[Req, Res], request: Req, **options: Any) -> Res:
+        """Sends one request, and waits for its answer."""
+        with forks.inside_grpc():
+            answer: Res = self._function(method, "unary_unary")(request, **options)
+        return answer
+
+    def stream(self, method: Method[Req, Res], request: Req, **options: Any) -> Any:
+        """Begins a streaming call."""
+        with forks.inside_grpc():
+            call = self._function(method, "unary_stream")(request, **options)
+            forks.add_stream(call)
+        return call
+
+    def _function(self, method: Method[Req, Res], kind: str) -> Any:
         """The gRPC callable of a method; `kind` is the channel's word for them."""
         call = self._methods.get(method.path)
         if call is None:
@@ -168,7 +182,7 @@ class _Folder:
 
 
 class Grid:
-    """A grid, through whichever of its coordinators answers. Safe to use from any thread, and after a fork."""
+    """A grid, through whichever of its coordinators answers. Safe to use from any thread; see `forks` for a fork."""
 
     def __init__(self, settings: Settings, timeout: float = DEFAULT_TIMEOUT) -> None:
         self.settings = settings
@@ -190,7 +204,7 @@ class Grid:
         _GRIDS.add(self)
 
     def _after_fork(self) -> None:
-        # Channels of the parent are of no use in a child: they are dropped, not closed.
+        # Channels of the parent are of no use in a child: they are set aside, not closed.
         self._lock = threading.Lock()
         self._belonging.after_fork()
         self._login.after_fork()
@@ -213,8 +227,9 @@ class Grid:
             self._closings += 1
         if closed is not None:
             closed.set()
-        for connection in connections.values():
-            connection.channel.close()
+        with forks.inside_grpc():
+            for connection in connections.values():
+                connection.channel.close()
 
     def call(
         self, method: Method[Req, Res], request: Req, *, timeout: float | None = None, request_id: str = ""
@@ -224,6 +239,7 @@ class Grid:
         Raises:
             MillgridError: A refusal at once; the most telling reason when the time is over.
         """
+        forks.check()
         self._renew()
         self._await_login_of_call(timeout)
         deadline = time.monotonic() + (self._usual_timeout() if timeout is None else timeout)
@@ -239,7 +255,7 @@ class Grid:
                 # A caller without a certificate may only ask for one.
                 if not connection.belongs and method.path != ISSUE_CERTIFICATE.path:
                     self._check(slot, connection, left)
-                answer: Res = connection.function(method)(request, timeout=left, metadata=self._metadata())
+                answer = connection.ask(method, request, timeout=left, metadata=self._metadata())
                 self._note_answer(slot)
                 return answer
             except errors.IdentityError as error:
@@ -299,6 +315,7 @@ class Grid:
 
     def _note_answer(self, slot: int) -> None:
         _tunnel.note_answer(self.settings.endpoints[slot])
+        self._routes[slot].note_answer()
         self.answered = True
         self._slow_failures = 0
 
@@ -326,7 +343,7 @@ class Grid:
         slot, connection = self._connection()
         request = identity.IssueCertificateRequest(renewal=identity.IssueCertificateRequest.RenewalProof())
         try:
-            issued = connection.function(ISSUE_CERTIFICATE)(request, timeout=RENEWAL)
+            issued = connection.ask(ISSUE_CERTIFICATE, request, timeout=RENEWAL)
         except (grpc.RpcError, ValueError):
             self._rotate(slot, connection.generation, broken=True)
             return
@@ -336,7 +353,7 @@ class Grid:
     def _start_renewing(self) -> None:
         """Has a thread renew the certificate, since a client may wait or idle for longer than that lives."""
         pause = self._renewal.pause
-        if self._closed is None and pause is not None:
+        if self._closed is None and pause is not None and forks.is_usable():
             self._closed = threading.Event()
             arguments = (weakref.ref(self), self._closed, pause)
             when_dropped(self, self._closed.set)
@@ -375,8 +392,7 @@ class Grid:
             # Every endpoint belongs to another cluster.
             if refused is not None:
                 raise refused
-        call = connection.function(method, "unary_stream")
-        return call(request, metadata=self._metadata()), slot, connection.generation
+        return connection.stream(method, request, metadata=self._metadata()), slot, connection.generation
 
     def stream_of_leader(self, method: Method[Req, Res], request: Req) -> tuple[Any, int, int]:
         """As `stream`, but from the leader itself where that is one of the endpoints; further calls go there, too."""
@@ -397,10 +413,9 @@ class Grid:
             # A task's worker knows which grid it belongs to.
             connection.belongs = True
             return
-        ask = connection.function(GET_MEMBER)
         endpoint = self.settings.endpoints[slot]
         try:
-            connection.belongs = self._belonging.check(endpoint, lambda request: ask(request, timeout=timeout))
+            connection.belongs = self._belonging.check(endpoint, partial(connection.ask, GET_MEMBER, timeout=timeout))
         except grpc.RpcError as error:
             if not sort(error, endpoint).final:
                 raise
@@ -434,6 +449,7 @@ class Grid:
         return grpc.secure_channel(address, credentials, options=[*options, *self._routes[slot].options])
 
     def _connection(self, route_seconds: float = ROUTE_TIMEOUT) -> tuple[int, _Connection]:
+        forks.check()
         with self._lock:
             self._renewal.follow_files()
             slot, own = self._good, self._renewal.current
@@ -449,7 +465,9 @@ class Grid:
                 self._generation += 1
                 # One timeout among several endpoints says more about that coordinator than about the line.
                 stretch = min(MAX_STRETCH, 1 << self._slow_failures // min(2, len(self.settings.endpoints)))
-                self._connections[slot] = _Connection(self._generation, self._open(slot, own, stretch), own, stretch)
+                with forks.inside_grpc():
+                    channel = self._open(slot, own, stretch)
+                self._connections[slot] = _Connection(self._generation, channel, own, stretch)
             return slot, self._connections[slot]
 
     def _rotate(self, slot: int, generation: int, broken: bool, was_slow: bool = False) -> None:
@@ -486,6 +504,8 @@ class Tries:
         """Begins with short pauses again, after an answer. The first tries go round the other endpoints at once."""
         self._at_once = len(self._grid.settings.endpoints) - 1
         self._pause = MIN_PAUSE
+        #: Endpoints to which only the proxy leads, which refuses its login.
+        self._hopeless: set[int] = set()
         self._silent_since = time.monotonic()
 
     def came(self, slot: int) -> None:
@@ -522,7 +542,11 @@ class Tries:
             if not known and len(self._refusing) == len(self._grid.settings.endpoints):
                 # Where no coordinator was ever heard, there is no election whose end could be waited for.
                 raise self._no_grid(routes.remark) from None
-        if trouble.final:
+        if trouble.weight > SILENCE:
+            routes.note_answer()
+        elif routes.is_hopeless:
+            self._hopeless.add(slot)
+        if trouble.final or len(self._hopeless) == len(self._grid.settings.endpoints):
             raise trouble.error from None
         self._go_on(trouble, slot, generation)
 
@@ -652,6 +676,7 @@ def _keep_renewing(reference: weakref.ref[Grid], closed: threading.Event, pause:
 
 def _drop_channels() -> None:
     for grid in list(_GRIDS):
+        forks.keep(grid._connections)
         grid._after_fork()
 
 

@@ -11,6 +11,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
+from .._base import proxies
 from .._base._wire import jobs, workers
 from .._errors import NotFound, StorageError
 from .._records._views import OutputObject
@@ -211,9 +212,10 @@ class Storage:
         self, operation: str, url: str, silence_seconds: float, answer_seconds: float = 0.0, **arguments: Any
     ) -> Any:
         bucket, key = _split(url)
-        method = getattr(self.client(silence_seconds, answer_seconds), operation)
+        client = self.client(silence_seconds, answer_seconds)
         try:
-            answer = method(Bucket=bucket, Key=key, **arguments)
+            with presenting_login(client):
+                answer = getattr(client, operation)(Bucket=bucket, Key=key, **arguments)
         except Exception as error:
             raise self._failure(url, error) from error
 
@@ -225,6 +227,11 @@ class Storage:
         from botocore import exceptions
         from urllib3.exceptions import HTTPError
 
+        if isinstance(error, proxies.LoginRefused):
+            # The next client reads the environment again, in which the user may have corrected the password.
+            with self._lock:
+                self._clients.clear()
+            return LineError(f"the proxy refuses to connect: {error}", was_reached=self._was_reached, is_final=True)
         if isinstance(error, exceptions.ConnectionError):
             return LineError(str(error), was_reached=self._was_reached)
         if isinstance(error, exceptions.HTTPClientError | exceptions.IncompleteReadError | HTTPError):
@@ -267,6 +274,27 @@ class Storage:
                          etags[at] if at < len(etags) else "", revision, stored.superseded, entry.unchanged_input)
             for at, entry in enumerate(manifest.entries)
         ]
+
+
+@contextlib.contextmanager
+def presenting_login(client: Any) -> Iterator[None]:
+    """Surrounds a request of a client of boto3, which chooses its proxy itself."""
+    from botocore import exceptions
+
+    urls = (os.environ.get(name, "") for name in ("http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"))
+    logins = " ".join(url for url in urls if "@" in url)
+
+    with proxies.guard_of(client.meta.endpoint_url, logins).presenting():
+        try:
+            yield
+        except exceptions.ProxyConnectionError as error:
+            proxies.check_tunnel_error(error.kwargs.get("error"))
+            raise
+        except exceptions.ClientError as error:
+            answer = error.response.get("ResponseMetadata", {})
+            challenge = answer.get("HTTPHeaders", {}).get("www-authenticate", "")
+            proxies.check_answer(answer.get("HTTPStatusCode", 0), challenge)
+            raise
 
 
 @contextlib.contextmanager

@@ -11,6 +11,7 @@ from typing import Any
 
 from .._base import system
 from .._errors import ConfigurationError
+from . import login_lock
 from ._certificate import Certificate
 
 #: The context that a login writes if no other is named.
@@ -42,7 +43,7 @@ def write(name: str, endpoints: Sequence[str], certificate: Certificate) -> Path
     folder = directory(name)
     contents = {"ca": certificate.ca, "key": certificate.key, "cert": certificate.cert}
 
-    with _editing() as document:
+    with login_lock.for_writing(folder), _editing() as document:
         context = _table(_table(document, "context"), name)
         context["endpoints"] = list(endpoints)
         context.update({option: str(folder / f"{option}.pem") for option in ("ca", "cert", "key")})
@@ -61,7 +62,7 @@ def remove(name: str) -> None:
         hint = "name another context"
         raise ConfigurationError(f"you are not logged in with the context `{name}`", hint=hint, field="context")
 
-    with _editing() as document:
+    with login_lock.for_writing(folder), _editing() as document:
         _table(document, "context").pop(name, None)
         if document.get("current") == name:
             del document["current"]

@@ -56,6 +56,8 @@ class LoginKeeper:
         #: The end of the login that was warned of.
         self._warned_of: float | None = None
         self._has_warned_of_root = False
+        #: The other user whose login was reported.
+        self._told_user = ""
         self._has_told_end = False
         self._was_interrupted = False
         self.after_fork()
@@ -73,6 +75,7 @@ class LoginKeeper:
     def maintain(self, issue: Issue) -> None:
         """Logs in with the token if the login ends soon or has ended. Without a token that works, warns once."""
         self._warn_of_root_end()
+        self._tell_other_user()
 
         end = self._renewal.current.login_end
         ends_soon = end is not None and end - time.time() < _NOTICE_SECONDS
@@ -134,13 +137,22 @@ class LoginKeeper:
             self._has_warned_of_root = True
             log(f"the grid's root CA expires at {local_time(end)}, and Python can't connect after that; {ROOT_HINT}")
 
+    def _tell_other_user(self) -> None:
+        other = self._renewal.other_user
+        told, self._told_user = self._told_user, other
+        if other and other != told:
+            own = self._renewal.current.name
+            log(f"the context is now logged in as {other}; this client stays {own}, and a new one would be {other}")
+
     def _may_wait_for_user(self) -> bool:
         """A new login arrives in the files. The calls that clean up after Ctrl-C must not wait for it."""
         is_ending = self._was_interrupted or threads.is_interrupted() or threads.was_ended_by_interrupt()
-        return self._cert_file is not None and not is_ending
+        return self._cert_file is not None and not is_ending and not self._renewal.other_user
 
     def _find_token(self) -> Token | None:
-        return find_token(self._renewal.current.ca, self._cert_file, os.environ) or self._token
+        # A token that was given for the other user's login must not hide this user's in the environment.
+        cert_file = None if self._renewal.other_user else self._cert_file
+        return find_token(self._renewal.current.ca, cert_file, os.environ) or self._token
 
     def _try(self, token: Token, issue: Issue) -> None:
         tried, tried_at = self._tried
@@ -177,6 +189,8 @@ class LoginKeeper:
         if window is None:
             return self._failure or errors.TimedOut("the login got no answer in time", hint="raise the timeout")
         message = f"your login ended at {local_time(window[1])}{self._cause()}"
+        if other := self._renewal.other_user:
+            message += f"; it was that of {self._renewal.current.name}, and its context is now logged in as {other}"
         return errors.IdentityError(message, hint=HINT, reason="LOGIN_ENDED")
 
     def _tell_end(self) -> None:

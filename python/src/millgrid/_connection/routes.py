@@ -41,6 +41,8 @@ class Routes:
         self._pending: Future[OSError | None] | None = None
         #: The reason why the latest handshake through the proxy failed.
         self._problem = ""
+        #: Whether a coordinator has ever answered on the direct route.
+        self._was_direct = False
         #: The options of a channel on the route that was chosen last.
         self.options = DIRECT
 
@@ -70,6 +72,17 @@ class Routes:
                 self._pending, self._problem = None, _describe(error)
                 if error is None:
                     self.options = _through(self._proxy)
+
+    def note_answer(self) -> None:
+        """Notes that a coordinator has answered on the chosen route."""
+        if self.options is DIRECT:
+            self._was_direct = True
+
+    @property
+    def is_hopeless(self) -> bool:
+        """Whether the direct route has never worked, and the proxy refuses its login."""
+        has_refused = self._proxy is not None and bool(self._problem) and _guard_of(self._proxy).is_refused
+        return has_refused and not self._was_direct
 
     @property
     def awaits_proxy(self) -> bool:
@@ -112,10 +125,16 @@ class Routes:
         if proxy is not None and not proxy.host:
             raise OSError("it is not of the form http://[USER:PASSWORD@]HOST:PORT")
         peer = (self._host, self._port) if proxy is None else (proxy.host.strip("[]"), proxy.port)
-        with socket.create_connection(peer, STEP_SECONDS) as connection:
-            if proxy is not None:
-                _open_tunnel(connection, proxy, self._host, self._port)
+        with contextlib.ExitStack() as opened:
+            with contextlib.nullcontext() if proxy is None else _guard_of(proxy).presenting():
+                connection = opened.enter_context(socket.create_connection(peer, STEP_SECONDS))
+                if proxy is not None:
+                    _open_tunnel(connection, proxy, self._host, self._port)
             tls.wrap_socket(connection, server_hostname=self._host).close()
+
+
+def _guard_of(proxy: proxies.Proxy) -> proxies.LoginGuard:
+    return proxies.guard_of(f"{proxy.host}:{proxy.port}", proxy.login)
 
 
 def _open_tunnel(connection: socket.socket, proxy: proxies.Proxy, host: str, port: int) -> None:
@@ -136,9 +155,9 @@ def _open_tunnel(connection: socket.socket, proxy: proxies.Proxy, host: str, por
 
     if 200 <= answer.status < 300:
         return
-    if answer.status in (401, 407):
-        advice = "it needs the right login, as in http://USER:PASSWORD@HOST:PORT"
-    elif answer.status >= 500:
+    if answer.status in proxies.LOGIN_STATUSES:
+        raise proxies.LoginRefused(answer.status)
+    if answer.status >= 500:
         advice = "it may be unable to reach the coordinator"
     else:
         advice = "ask its administrator to allow this host and port"

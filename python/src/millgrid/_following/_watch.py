@@ -136,6 +136,8 @@ class Hub:
 
     def close(self) -> None:
         """Ends all streams, and tells those who listen."""
+        if self._pid != os.getpid():
+            self._reset()  # The streams are the parent's.
         with self._lock:
             streams, self._streams = self._streams, []
             groups = list(self._groups)

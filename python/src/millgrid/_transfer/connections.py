@@ -121,6 +121,7 @@ class _Host:
         self._proxy = self._proxy.partition("/")[0]
         encoded = base64.b64encode(unquote(credentials).encode()).decode()
         self._proxy_headers = {"Proxy-Authorization": f"Basic {encoded}"} if credentials else {}
+        self._guard = proxies.guard_of(self._proxy, encoded) if self._proxy else None
 
     @contextlib.contextmanager
     def exchange(
@@ -131,25 +132,32 @@ class _Host:
         silence_seconds: float,
         answer_seconds: float,
     ) -> Iterator[http.client.HTTPResponse]:
-        if self._proxy and not self._tls:
+        is_forwarded = bool(self._proxy) and not self._tls
+        if is_forwarded:
             headers = {**headers, **self._proxy_headers}
         else:
             url = url.partition(self._address)[2]
 
-        connection = self._take_idle() or self._connect()
         with contextlib.ExitStack() as cleanup:
-            cleanup.callback(connection.close)
-            try:
-                connection.sock.settimeout(silence_seconds)
-                # A server that refuses an upload may answer and hang up before it has read the body.
-                with contextlib.suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
-                    connection.request("GET" if body is None else "PUT", url, body, headers)
-                connection.sock.settimeout(answer_seconds)
-                if answer_seconds > silence_seconds:
-                    _expect_acknowledgements(connection.sock, silence_seconds)
-                answer = connection.getresponse()
-            except self._network_errors as error:
-                raise self._broken(error) from error
+            # A tunnel shows the login when it is opened, and a forwarded request shows it itself.
+            with self._presenting_login() if is_forwarded else contextlib.nullcontext():
+                connection = self._take_idle() or self._connect()
+                cleanup.callback(connection.close)
+                try:
+                    connection.sock.settimeout(silence_seconds)
+                    # A server that refuses an upload may answer and hang up before it has read the body.
+                    with contextlib.suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
+                        connection.request("GET" if body is None else "PUT", url, body, headers)
+                    connection.sock.settimeout(answer_seconds)
+                    if answer_seconds > silence_seconds:
+                        _expect_acknowledgements(connection.sock, silence_seconds)
+                    answer = connection.getresponse()
+                except self._network_errors as error:
+                    raise self._broken(error) from error
+
+                cleanup.callback(answer.close)
+                if is_forwarded:
+                    proxies.check_answer(answer.status, answer.getheader("www-authenticate", ""))
 
             with answer:
                 yield answer
@@ -190,19 +198,34 @@ class _Host:
             if self._proxy:
                 connection.set_tunnel(self._address, headers=self._proxy_headers)
 
-        try:
-            connection.connect()
-        except self._network_errors as error:
-            connection.close()
-            route = f" through the proxy {self._proxy}" if self._proxy else ""
-            raise LineError(
-                f"can't connect to {self._address}{route}: {error}", was_reached=self._was_reached
-            ) from error
+        with self._presenting_login() if self._tls else contextlib.nullcontext():
+            try:
+                connection.connect()
+            except self._network_errors as error:
+                connection.close()
+                proxies.check_tunnel_error(error)
+                raise self._unconnected(error) from error
 
         self._was_reached = True
         with contextlib.suppress(AttributeError, OSError):
             connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, MAX_UNSENT_BYTES)
         return connection
+
+    @contextlib.contextmanager
+    def _presenting_login(self) -> Iterator[None]:
+        try:
+            with self._guard.presenting() if self._guard else contextlib.nullcontext():
+                yield
+        except proxies.LoginRefused as refusal:
+            # The next request reads the environment again, in which the user may have corrected the password.
+            with _hosts_lock:
+                _hosts.pop(("https" if self._tls else "http", self._address), None)
+            raise self._unconnected(refusal) from None
+
+    def _unconnected(self, error: Exception) -> LineError:
+        route = f" through the proxy {self._proxy}" if self._proxy else ""
+        problem = f"can't connect to {self._address}{route}: {error}"
+        return LineError(problem, was_reached=self._was_reached, is_final=isinstance(error, proxies.LoginRefused))
 
     def _broken(self, error: Exception) -> LineError:
         # If this machine's address has changed, the idle connections are dead too.

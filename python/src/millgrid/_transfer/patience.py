@@ -77,13 +77,16 @@ def having_detour() -> Iterator[None]:
 
 
 class LineError(Exception):
-    """A request to S3 has failed in a way that another try may mend."""
+    """A request to S3 has failed in a way that another try may mend, unless it `is_final`."""
 
-    def __init__(self, problem: str, *, was_reached: bool = True, is_silence: bool = False) -> None:
+    def __init__(
+        self, problem: str, *, was_reached: bool = True, is_silence: bool = False, is_final: bool = False
+    ) -> None:
         super().__init__(problem)
         #: Whether this process has ever connected to the host.
         self.was_reached = was_reached
         self.is_silence = is_silence
+        self.is_final = is_final
 
 
 @dataclass(frozen=True)
@@ -195,7 +198,7 @@ class Patience:
 
     def wait_after(self, error: LineError) -> None:
         """Waits for the next try. Raises the error if the time without progress is over."""
-        if _HAS_DETOUR.get() and not error.was_reached:
+        if error.is_final or (_HAS_DETOUR.get() and not error.was_reached):
             raise error
 
         self._waited_seconds += self._silent_seconds

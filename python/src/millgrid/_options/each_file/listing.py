@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..._base._warnings import Kind
 from ..._base._wire import GET_FOLDERS, identity
+from ..._connection._storage import presenting_login
 from ..._errors import MillgridError, StorageError
 from ..._fetch.listing import JobFiles, Selection, one_task
 from ..._syntax._grammar import refuse
@@ -148,7 +149,8 @@ def _pages(pattern: Pattern, queue: str, client: Client) -> Iterator[Any]:
 def _page(s3: Any, request: dict[str, str], client: Client) -> Any:
     """Raises `LineError` for a failure that may pass, and otherwise boto3's own error."""
     try:
-        page = s3.list_objects_v2(**request)
+        with presenting_login(s3):
+            page = s3.list_objects_v2(**request)
     except Exception as error:
         if isinstance(failure := client._storage._failure(request["Prefix"], error), LineError):
             raise failure from error
