@@ -163,5 +163,8 @@ def test_programs_stay_their_user_after_a_login_as_another(world: World) -> None
             one.says("stays token:ann")
 
         world.clock.advance(8 * DAY)
+        # Open streams don't notice the shifted clock.
+        for coordinator in ("c1", "c2", "c3"):
+            world.grid.restart(coordinator)
         driver.says("it was that of token:ann, and its context is now logged in as token:bob")
         command.says("your login as token:ann has ended")
