@@ -248,7 +248,8 @@ def test_results_of_calls_fail_no_other_job(own_grid: millgrid.DevClient, caplog
     storage = own_grid.storage()
     assert storage.call_results == millgrid.Allowance(1 << 30, 1 << 30)
     assert [one.job_id for one in storage.jobs] == [int(value.parts[-4]), job.id]
-    assert "(87%)" in run(own_grid, "storage")
+    # Each coordinator has a count of its own.
+    until(lambda: "(87%)" in run(own_grid, "storage"))
     assert "(100%)" in run(own_grid, "storage", "--all")
 
     own_grid.submit(WRITE, outputs=["r.txt"], hold=True)
