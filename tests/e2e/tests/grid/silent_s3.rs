@@ -211,7 +211,6 @@ fn every_transfer_gives_up_at_the_limit() {
                 let errors = transfer.errors();
                 let code = transfer.running.output().code;
 
-                // An endpoint of the user's that has never answered counts as a wrong setting.
                 let arguments = transfer.arguments;
                 assert!(matches!(code, 1 | 5), "{arguments}: {code}, {errors}");
                 assert!(errors.contains("has stalled"), "{arguments}: {errors}");
