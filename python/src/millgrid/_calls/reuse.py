@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 RULES = 12
 MAX_VERSION_CHARACTERS = 256
 #: A part of every call's key, and of no command's. Raise it when a release may have stored wrong results. Those of
-#: 0.6.0, which had none, may come from a process that had cached another call's files.
-GENERATION = 2
+#: 0.6.0, which had none, and of 0.7.0 may come from a process with an outdated cache.
+GENERATION = 3
 
 _LOCK_HINT = "use `env=millgrid.Env.current()`, `uv=True` with a `uv.lock`, another lock file, or an `image`"
 

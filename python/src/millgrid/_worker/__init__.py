@@ -7,6 +7,7 @@
 PROGRAM = (
     "pickles.py",
     "marks.py",
+    "seeds.py",
     "caches.py",
     "namespaces.py",
     "state.py",

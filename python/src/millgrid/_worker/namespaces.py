@@ -9,9 +9,8 @@ A part of the program that tasks run (see `runner.py`).
 
 from __future__ import annotations
 
-import builtins
 import sys
-from types import FunctionType, ModuleType, SimpleNamespace
+from types import CodeType, FunctionType, ModuleType, SimpleNamespace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -23,7 +22,16 @@ if TYPE_CHECKING:
     from .pickles import INLINE_BYTES, PICKLERS, copier, dumps_by_value, pickler_class
 
 #: Equal objects of one of these types are interchangeable.
-PLAIN_TYPES = {type(None), bool, int, str, bytes, ModuleType}
+PLAIN_TYPES = {type(None), bool, int, str, bytes}
+#: Python gives a class these by itself, and they come and go in its pickles.
+PYTHONS_ATTRIBUTES = {
+    "__doc__",
+    "__module__",
+    "__slotnames__",
+    "__annotations__",
+    "__annotations_cache__",
+    "__annotate_func__",
+}
 #: Runs in a spawned process, whose `sys.path` isn't set yet. The script's globals are unpickled on their first use.
 SPAWNED_MAIN = """
 import pickle, sys
@@ -96,10 +104,11 @@ class Namespaces:
             return
 
         # Python adds names such as `__slotnames__` to the client's classes by itself.
-        has_changed = earlier.digest != arrival.digest if earlier else not name.startswith("__")
+        is_pythons = name.startswith("__") and type(arrival.value) is not FunctionType
+        has_changed = earlier.digest != arrival.digest if earlier else not is_pythons
         if has_changed:
             self.caches.changed.add(variable)
-        self.caches.note(variable, arrival.code, is_attribute=not isinstance(scope, dict))
+        self.caches.note(variable, arrival.code, None if isinstance(scope, dict) else scope)
 
         if isinstance(scope, dict):
             scope[name] = arrival.value
@@ -107,15 +116,28 @@ class Namespaces:
             setattr(scope, name, arrival.value)
         self.marks[variable] = mark_of(arrival.value)
 
-    def restore_builtins(self, function: Any, sent: Mapping[str, Any]) -> None:
-        """Removes the globals that the client has deleted, and that hide a built-in name from this function."""
-        scope = function.__globals__
-        for name in (scope.keys() & vars(builtins).keys()) - sent.keys():
-            variable = id(scope), name
-            if variable in self.arrivals and variable not in self.pinned and name in used_globals(function):
-                del scope[name], self.arrivals[variable]
-                self.caches.changed.add(variable)
-                self.version += 1
+    def delete(self, variable: Variable) -> None:
+        """Removes a variable that the client no longer has, if it has arrived before."""
+        if variable not in self.arrivals or variable in self.pinned:
+            return
+
+        scope, name = self.scopes[variable[0]], variable[1]
+        if isinstance(scope, dict):
+            scope.pop(name, None)
+        elif name in vars(scope):
+            delattr(scope, name)
+        del self.arrivals[variable]
+        self.marks.pop(variable, None)
+        self.caches.changed.add(variable)
+        self.version += 1
+
+    def delete_globals(self, function: Any, sent: Mapping[str, Any]) -> None:
+        """Removes the globals that a function uses, and that didn't come with it."""
+        number = id(function.__globals__)
+        # Telling globals from attributes takes long.
+        if missing := {name for name in names_in(function.__code__) - sent.keys() if (number, name) in self.arrivals}:
+            for name in missing & used_globals(function):
+                self.delete((number, name))
 
     def changed(self) -> set[Variable]:
         """The variables that code in this process has set or filled."""
@@ -192,7 +214,7 @@ class Arrival:
         #: Makes a copy of a small value as it arrived.
         self.copy: Callable[[], Any] | None = None
         self.digest: object = (type(value), value)
-        if type(value) not in PLAIN_TYPES:
+        if not is_plain(value):
             self.parts.append(value)
             self.digest = self.digest_of_object(namespaces)
 
@@ -262,7 +284,7 @@ class Delivery:
         scope = function.__globals__
         values, state[1]["__globals__"] = state[1]["__globals__"], {}
         fill(function, state)
-        self.namespaces.restore_builtins(function, values)
+        self.namespaces.delete_globals(function, values)
 
         for name, value in values.items():
             # Unpickling may call the function.
@@ -276,9 +298,12 @@ class Delivery:
         subclasses = attributes.pop("_abc_impl", None)
         if id(kind) in self.namespaces.scopes:
             fill(kind, ({"_abc_impl": subclasses}, {}))
+            for name in vars(kind).keys() - attributes.keys() - PYTHONS_ATTRIBUTES:
+                self.namespaces.delete((id(kind), name))
         else:
             fill(kind, state)
             self.namespaces.scopes[id(kind)] = kind
+            self.namespaces.caches.new_classes.add(id(kind))
             self.namespaces.marks.update({(id(kind), name): mark for name, mark in marks_of(vars(kind)).items()})
 
         for name, value in attributes.items():
@@ -286,7 +311,7 @@ class Delivery:
         return kind
 
     def offer(self, variable: Variable, value: Any) -> None:
-        if type(value) not in PLAIN_TYPES:
+        if not is_plain(value):
             self.pending[variable] = value
             return
 
@@ -346,6 +371,21 @@ class Delivery:
         return True
 
 
+def is_plain(value: Any) -> bool:
+    """Whether an equal value is interchangeable with this one."""
+    return type(value) in PLAIN_TYPES or is_imported(value)
+
+
+def is_imported(value: Any) -> bool:
+    """Whether this is a module that has arrived by its name, and not with its globals."""
+    return type(value) is ModuleType and sys.modules.get(vars(value).get("__name__", "")) is value
+
+
+def names_in(code: CodeType) -> set[str]:
+    """Every name that may be a global of this code, or of the functions inside it."""
+    return set(code.co_names).union(*(names_in(one) for one in code.co_consts if type(one) is CodeType))
+
+
 def uncached(value: Any) -> Any:
     return value.__wrapped__ if is_cache(value) else value
 
@@ -389,6 +429,8 @@ def digester_class(namespaces: Namespaces) -> Any:
                 return id, (id(one),)
             if type(one) is FunctionType and id(one.__globals__) in namespaces.scopes:
                 return id, (id(one.__globals__), one.__code__), function_state(one)
+            if type(one) is ModuleType and not is_imported(one):
+                return id, (0,), {name: value for name, value in vars(one).items() if name != "__builtins__"}
             return super().reducer_override(one)
 
     return Digester

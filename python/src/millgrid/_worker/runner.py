@@ -19,6 +19,7 @@ The program writes frames to standard output, a line each; what the functions wr
     warmed SECONDS            the first call took this long, and has filled a cache that stays
     shared                    the process has served another task with files of its own
     reload TEXT               the reason why a process with a loaded state is or was not kept
+    seeds MODULE              a module of the user's has seeded a global random generator when it was imported
     differs TEXT              the process has imported a package in another major version than the client's
 
 A call is answered before the next one begins, so that the first call without an answer is the one that ended the
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from .failures import MAX_CHARACTERS, complain, raised, said, told
     from .head import Head
     from .namespaces import Delivery
+    from .seeds import SEEDS
     from .pickles import INLINE_BYTES, MAGIC, SHARED_FOLDER, copier, dumps, gather_files, load_file, read_parts, store_file
     from .stacks import offer_stacks
     from .state import STATE, list_tree
@@ -298,6 +300,8 @@ class Runner:
             self.rescue_results(len(calls))
         elif self.head["value"] and self.head.get("chunks"):
             gather_files(f"{self.folder}/millgrid_values/chunk", [self.result_path(at) for at in range(len(calls))])
+        if SEEDS.module and (self.head.get("max_tasks") != 1 or len(calls) > 1):
+            self.frame("seeds", SEEDS.module)
         self.frame("end", len(calls), "%.6f" % self.seconds)
         return any_raised
 

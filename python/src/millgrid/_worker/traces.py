@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from .marks import is_users_file
+    from .seeds import SEEDS
     from .state import STATE, list_tree
 
 #: The time after a call for its own threads to end, and for a library's threads to become idle.
@@ -96,11 +97,11 @@ class Traces:
                 self.importing = False
                 STATE.imports.switch(outer)
 
+        outermost: Any = SEEDS.watching(watched)
         # Python leaves frames of this name, in this file, out of tracebacks.
-        watched.__code__ = watched.__code__.replace(
-            co_filename=load.__code__.co_filename, co_name="_call_with_frames_removed"
-        )
-        bootstrap._load_unlocked = watched
+        for one in (watched, outermost):
+            one.__code__ = one.__code__.replace(co_filename=load.__code__.co_filename, co_name="_call_with_frames_removed")
+        bootstrap._load_unlocked = outermost
 
     def before_import(self) -> Any:
         import contextvars
