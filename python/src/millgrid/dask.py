@@ -32,10 +32,13 @@ from ._api.jobs._jobs import TAIL_LINES, Job
 from ._base._redraws import last_lines
 from ._base._wire import jobs
 from ._calls import launch
+from ._calls.call_setup import CallSetup
+from ._calls.local_files import Copies
+from ._calls.options import FixedOptions
+from ._calls.payload import CallOptions
 from ._connection import _default, _tunnel
 from ._errors import MillgridError
 from ._following import _watch
-from ._options._names import with_numbers
 from ._options._spec import Needs, Options, build
 from ._records._states import job_ended
 from ._records._views import JobInfo
@@ -252,6 +255,9 @@ class MillgridCluster(SpecCluster):
         if unknown:
             known = ", ".join(sorted(Needs.__annotations__))
             raise refuse(unknown[0], "there is no such option", f"there are: {known}")
+        # The files may have to be read again, from the same places.
+        setup = CallSetup.take(self._grid_client, FixedOptions.of(cast(CallOptions, self._needs)), None, Copies(0))
+        self._needs = cast(Options, setup.resolved_options())
         project = Project.of({**self._needs, "python": python})
         self._python = python or making.interpreters(in_image=False)[0]
         self._template = self._build()  # Wrong options are told at once.
@@ -369,8 +375,7 @@ class MillgridCluster(SpecCluster):
         """The part of a job that all workers share, so that they run the same code."""
         client = self._grid_client
         command, queue = [literal(self._python)], client.settings.queue
-        options = with_numbers(client._grid, self._needs)
-        return build(command, options, queue, client._blobs.store, client._archives, same_python=True)
+        return build(command, self._needs, queue, client._blobs.store, client._archives, same_python=True)
 
     def _submit(self, name: str, scheduler: str) -> Job:
         try:
@@ -380,7 +385,9 @@ class MillgridCluster(SpecCluster):
             if error.reason != "BLOB_NOT_FOUND":
                 raise
         # The grid has dropped the files, which no worker has used for a long time.
-        self._template = self._build()
+        earlier, self._template = self._template, self._build()
+        if (earlier.archives, earlier.files) != (self._template.archives, self._template.files):
+            logger.warning("the cluster's files have changed since it was made, and new workers get the new version")
         return self._submit_template(name, scheduler)
 
     def _submit_template(self, name: str, scheduler: str) -> Job:

@@ -49,7 +49,8 @@ class MillgridBackend(ParallelBackendBase):  # type: ignore[misc,unused-ignore]
         if n_jobs is None or n_jobs > 0:
             return n_jobs or 1
         # Where this is 1, joblib makes the calls itself, in this process.
-        return max(2, self._begin()._known_slots() + 1 + n_jobs)
+        executor = self._begin()
+        return max(2, executor._known_slots(executor._options) + 1 + n_jobs)
 
     def _begin(self) -> GridExecutor:
         if self._executor is None or not self._executor.usable():

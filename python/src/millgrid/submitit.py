@@ -20,11 +20,14 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from submitit.core import core, job_environment, utils
 
 from ._api.jobs._jobs import Job
+from ._api.maps.array_tasks import ArrayTasks
 from ._base._wire import UNSUCCESSFUL_RULES, jobs
 from ._calls import arguments, payload, s3_access
 from ._calls.answers import results
 from ._calls.answers.results import Outcome
+from ._calls.call_setup import CallSetup
 from ._calls.job_spec import TaskShape, make_spec
+from ._calls.options import keep_iterators
 from ._calls.payload import CallOptions
 from ._connection import _default
 from ._errors import CallFailed, RemoteError, RemoteTraceback, ResultLost
@@ -289,6 +292,7 @@ class MillgridExecutor(core.Executor):
         if "labels" in options:
             options["labels"] = {**self.parameters.get("labels", {}), **options["labels"]}
         asked = {**self.parameters, **options}
+        keep_iterators(cast(CallOptions, asked))
         payload.check(self._client, cast(CallOptions, asked))  # Wrong ones are told at once, and change nothing.
         self.parameters = asked
         if "after_failed" in options:
@@ -316,14 +320,16 @@ class MillgridExecutor(core.Executor):
             function = _checkpoints.resumed if resumable else _apply
         if resumable:
             options = {"name": name, **_tried_again(options, self.max_num_timeout)}
-        spec = make_spec(client, marked(function), cast(CallOptions, options), TaskShape())
+        setup = CallSetup.of(client, cast(CallOptions, options))
+        spec = make_spec(client, marked(function), setup, TaskShape())
         self._widen_afternotok(spec)
         spec.env["SUBMITIT_EXECUTOR"] = "millgrid"
         if many := len(calls) > 1:
             spec.env["MILLGRID_SUBMITIT_ARRAY"] = "{job}"
-        pickled = (payload.pickled(args, kwargs, name) for args, kwargs in calls)
-        tasks = [arguments.TaskArguments.of(client._shared, [one]) for one in pickled]
-        arguments.add(client, spec, tasks, cast(CallOptions, options))
+        tasks = ArrayTasks(client, setup, function)
+        for args, kwargs in calls:
+            tasks.append(arguments.TaskArguments.of(client._shared, [payload.pickled(args, kwargs, name)]))
+        tasks.add_to(spec)
         s3_access.drop_result_output(client, spec)
         submitted = client._submit(spec)
         followed = _Followed(client, submitted.id)

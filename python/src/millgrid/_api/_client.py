@@ -429,6 +429,8 @@ class Client:
     def executor(self, **options: Unpack[CallOptions]) -> GridExecutor:
         """A `concurrent.futures.Executor` whose calls run on the grid. `options`: what each needs, see `CallOptions`.
 
+        The executor copies the options and the initializer now. Later changes to them don't reach its calls.
+
         Raises:
             InvalidArgument: An option isn't valid.
         """

@@ -12,16 +12,18 @@ from .._base._wire import jobs
 from .._errors import StorageError
 from .._options._spec import add_rows
 from .._ship import packs
-from .._ship._files import SmallFile, placeholders_in
+from .._ship._files import placeholders_in
 from .._ship.archives import Record
-from .._ship.task_files import TaskFiles
 from .._syntax._sweeps import warn_of_hidden_columns
 from .._transfer.patience import having_detour
 from .._transfer.pipeline import pipelined
 from .._worker import pickles
-from . import payload, reuse, s3_access
+from . import own_inputs, payload, reuse, s3_access
+from .call_setup import CallSetup
+from .local_files import Root, to_send
+from .own_inputs import OwnInput
 from .parameters import CALL
-from .payload import CallOptions, Pickled
+from .payload import Pickled
 from .values.shared import Shared, Value
 from .values.value_packs import Place, add_packs
 
@@ -45,6 +47,8 @@ class TaskArguments:
     parts: Sequence[Value] = ()
     #: The columns of its row that people can read.
     parameters: Mapping[str, object] | None = None
+    #: The local inputs that only this task gets.
+    own_inputs: Sequence[OwnInput] = ()
 
     @staticmethod
     def of(
@@ -78,27 +82,25 @@ def add(
     client: Client,
     spec: jobs.JobSpec,
     tasks: Sequence[TaskArguments],
-    options: CallOptions,
+    setup: CallSetup,
+    record: Record,
     *,
     chunks: bool = False,
-    read: Mapping[str, SmallFile | Path] | None = None,
-    record: Record | None = None,
 ) -> None:
     """Makes a job an array of these tasks, and uploads what they need.
 
     Args:
+        record: Gets the tasks' own local inputs that are read here.
         chunks: As in `TaskArguments.of`.
-        read: The tasks' own local inputs that were looked at earlier, by their sources.
-        record: Gets those that are read here.
     """
-    shared = reuse.shared_of(client, options)
+    shared = reuse.shared_of(client, setup.options.given)
     # With `reuse`, a task's form must not depend on the other tasks.
     if spec.reuse or any(task.file for task in tasks):
         tasks = [task.as_file(shared, chunks=chunks) for task in tasks]
     elif is_bulk(tasks) and not s3_access.is_stranded(client, spec):
         tasks = files_if_possible(shared, tasks, chunks=chunks)
 
-    local_files = TaskFiles((one.source for one in spec.inputs), read=read or ())
+    own, versions = own_inputs.add(spec, [task.own_inputs for task in tasks])
     columns = _add_parts(shared, spec, [task.parts for task in tasks], only_columns=spec.reuse)
     if tasks and tasks[0].file:
         spec.inputs.add(source=shared.source(f"{{{CALL}}}"), path=CHUNK_FILE if chunks else ARGUMENTS_FILE)
@@ -107,12 +109,14 @@ def add(
     files = add_packs(spec, shared.upload([*values_of(tasks), *in_columns]))
 
     with pipelined():
-        add_rows(spec, local_files.of_rows(map(_row, tasks, columns)), client._blobs.store)
-        warn_of_hidden_columns(spec, placeholders_in(options.get("inputs", {})))
-        if own := {**(read or {}), **local_files.found}:
-            keep_links = options.get("keep_links", False)
-            archives = client._archives.recording(record) if record else client._archives
-            archives.add_task_files(spec, own, client._blobs.store, keep_links=keep_links, others=files)
+        add_rows(spec, map(_row, tasks, columns, versions), client._blobs.store)
+        warn_of_hidden_columns(spec, placeholders_in(setup.sources))
+        if own:
+            record.given.update({Path(one.path): Path(one.given) for one in own.values() if isinstance(one, Root)})
+            archives = client._archives.recording(record)
+            sent = {name: to_send(one) for name, one in own.items()}
+            keep_links = setup.options.given.get("keep_links", False)
+            archives.add_task_files(spec, sent, client._blobs.store, keep_links=keep_links, others=files)
         elif files:
             spec.task_files.index.CopyFrom(packs.write_index(files, client._blobs.store))
 
@@ -176,9 +180,9 @@ def _add_parts(
     return [dict(zip(columns, [*sorted(set(names) - common), *fillers], strict=False)) for names in tasks]
 
 
-def _row(task: TaskArguments, columns: Mapping[str, Value]) -> object:
+def _row(task: TaskArguments, columns: Mapping[str, Value], versions: Mapping[str, str]) -> object:
     calls = task.file or payload.row(task.calls)
-    if task.parameters is None and not task.file and not columns:
+    if task.parameters is None and not task.file and not columns and not versions:
         return calls
     # Coordinators show a row only up to `CALL`.
-    return {**(task.parameters or {}), CALL: calls, **columns}
+    return {**(task.parameters or {}), CALL: calls, **columns, **versions}

@@ -17,6 +17,7 @@ from .._ship.environments import _archive
 from .._ship.environments.own_code import is_own_code
 from .._ship.environments.project import Project
 from .._worker.versions import distributions_in
+from .call_setup import CallSetup
 from .payload import SMALL_FUNCTION_BYTES, Snapshot
 
 if TYPE_CHECKING:
@@ -26,23 +27,25 @@ if TYPE_CHECKING:
 OWN = "millgrid_"
 
 
-def interpreter(snapshot: Snapshot) -> Interpreter:
+def interpreter(setup: CallSetup, snapshot: Snapshot) -> Interpreter:
     """This Python, as far as the function depends on it."""
     return {
         "python": f"{sys.implementation.name} {sys.version_info[0]}.{sys.version_info[1]}",
         "cloudpickle": cloudpickle.__version__ if snapshot.needs_cloudpickle else "",
         "platform": f"{platform.system()} {platform.machine()}",
         "modules": _versions(),
-        "packages": _packages(),
+        "packages": _packages(setup),
     }
 
 
-def imports(project: Project, archives: Mapping[str, bytes], chdir: str) -> Imports:
+def imports(setup: CallSetup, project: Project, archives: Mapping[str, bytes], chdir: str) -> Imports:
     """The places from which calls import. `archives` has the zipped modules by the names of their files."""
     # An environment that is made for the job has all the packages that its calls need.
     uses_client_packages = project.env is None and not project.is_built_by_worker
-    paths = [os.path.abspath(path or ".") for path in sys.path if uses_client_packages or is_own_code(path)]
-    shipped = {path: inside for path in paths if is_own_code(path) and (inside := project.inside(path))}
+    entries = _import_path(setup)
+    paths = [path for path in entries if uses_client_packages or is_own_code(path)]
+    places = zip(entries, setup.resolved_import_path, strict=False)
+    shipped = {path: inside for path, place in places if is_own_code(path) and (inside := project.inside(place))}
     endings = {name: _archive.endings(content) for name, content in archives.items()}
 
     return {
@@ -79,12 +82,16 @@ def _small_code(snapshot: Snapshot) -> bytes | None:
     return snapshot.code if 0 < len(snapshot.code) <= SMALL_FUNCTION_BYTES else None
 
 
-def _packages() -> str:
+def _import_path(setup: CallSetup) -> list[str]:
+    return [os.path.normpath(os.path.join(setup.directory, entry)) for entry in setup.import_path]
+
+
+def _packages(setup: CallSetup) -> str:
     """The installed distributions, without importing any. Of two with one name, the first on the path counts."""
     listings = []
-    for path in reversed(sys.path):
+    for path in reversed(_import_path(setup)):
         with contextlib.suppress(OSError):
-            listings.append(_packages_in(os.path.abspath(path), os.stat(path or ".").st_mtime_ns))
+            listings.append(_packages_in(path, os.stat(path).st_mtime_ns))
     return "".join(listings)
 
 

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from .._base._wire import CALLS_VARIABLE, jobs, request_id
 from .._connection._storage import reporting
-from .._options import _names
 from .._ship._files import MAX_LOCAL_FILE_BYTES, add_file
 from .._ship.environments import making
 from .._ship.environments._env import Env
@@ -18,7 +17,8 @@ from .._ship.environments.project import Project
 from .._transfer.pipeline import pipelined
 from . import head as entries
 from . import launch, payload, reuse, support
-from .attachments import Attachments
+from .attachments import Attachments, checked
+from .call_setup import CallSetup
 from .fit import refuse_if_nowhere
 from .head import OWN
 from .payload import CallOptions, Snapshot
@@ -53,22 +53,22 @@ class TaskShape:
 def make_spec(
     client: Client,
     function: Callable[..., Any] | Snapshot,
-    options: CallOptions,
+    setup: CallSetup,
     shape: TaskShape,
     *,
     name: str = "",
-    processes: Processes | None = None,
+    executor: str = "",
     attachments: Attachments | None = None,
 ) -> jobs.JobSpec:
     """A job of calls, but for its rows.
 
     Args:
         name: The function's name, if it only stands for another one.
-        processes: Those of the executor, if there is one.
-        attachments: The user's files, if they were uploaded earlier. Their options then replace `options`.
+        executor: See `Processes.executor`.
+        attachments: The files of this setup, if they were uploaded earlier.
     """
+    options, spec, project = attachments.checked() if attachments else checked(client, setup)
     shared = reuse.shared_of(client, options)
-    options, spec, project = attachments.checked() if attachments else checked(client, options)
     environment = _environment(client, project, options)
     if spec.reuse:
         # Only outputs are reused, and only those of a task in which every call has returned.
@@ -76,13 +76,13 @@ def make_spec(
 
     snapshot = function if isinstance(function, Snapshot) else Snapshot.of(function, reuse.pickler_of(options))
     snapshot = payload.offloaded(shared, snapshot)
-    processes = processes or payload.processes_of(options)
-    initializer = processes.initializer and payload.offloaded(shared, processes.initializer)
+    initializer = setup.initializer
+    processes = Processes(initializer, executor)
     spec.name = spec.name or (name or snapshot.name).replace("{", "").replace("}", "")
 
     # The program lies in the attempt's directory, so tasks start there and go elsewhere themselves.
     chdir, spec.chdir = spec.chdir, ""
-    attachments = attachments or Attachments(client, options, spec, project)
+    attachments = attachments or Attachments(client, setup, (options, spec, project))
     attachments.add_to(spec)
     if attachments.env is not None:
         environment = replace(environment, requirements=attachments.env.requirements)
@@ -95,8 +95,8 @@ def make_spec(
         _retry_crashes(spec, plain_attempts)
 
     head: Head = {
-        **entries.interpreter(snapshot),
-        **entries.imports(project, archives, chdir),
+        **entries.interpreter(setup, snapshot),
+        **entries.imports(setup, project, archives, chdir),
         **_answering(client, spec, shape, prefix, plain_attempts),
         **entries.function(snapshot, name),
         **entries.initializer(initializer),
@@ -122,12 +122,6 @@ def make_spec(
 
     _add_result_output(spec, head, prefix)
     return spec
-
-
-def checked(client: Client, options: CallOptions) -> tuple[CallOptions, jobs.JobSpec, Project]:
-    """The options with numbers in place of the names of jobs, and the spec and the project that they decide."""
-    options = _names.with_numbers(client._grid, options)
-    return options, payload.check(client, options), Project.of(options)
 
 
 def _environment(client: Client, project: Project, options: CallOptions) -> Env:

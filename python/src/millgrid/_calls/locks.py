@@ -34,7 +34,7 @@ def lack_of_lock(project: Project, *, has_image: bool) -> str:
         return _lack_in_file(project, project.requirements)
 
     if project.env is not None and project.env.is_made:
-        return _first_unpinned(env_files.new_reader().lines(project.env.requirements))
+        return _first_unpinned(env_files.new_reader(project.start).lines(project.env.requirements))
 
     return "" if has_image else "the calls use whatever is installed on their worker"
 

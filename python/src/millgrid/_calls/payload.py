@@ -23,7 +23,7 @@ from .._ship.environments.project import Project
 from .._syntax._grammar import refuse
 from .._worker import pickles
 from . import reuse
-from .processes import Processes, bound_initializer, check_options
+from .processes import check_options
 from .values.packing import Packer
 from .values.shared import SHARED_BYTES, Shared, Value
 
@@ -49,7 +49,8 @@ class CallOptions(Needs, ImageOptions, ProjectOptions, total=False):
     #: The interpreter on the worker; by default the client's own where it is there, else the same version on the PATH.
     python: str
     #: Each task in a process of its own. The default with `outputs` or an input with placeholders, unless there is an
-    #: `initializer`, or an executor's process has loaded a state.
+    #: `initializer`, or an executor's process has loaded a state. With `True`, each call of an executor is a task,
+    #: unless you set `chunksize`.
     fresh: bool
     #: Runs once in each process, before its first call, as in `ProcessPoolExecutor`. What it loads stays for later tasks.
     initializer: Callable[..., object] | None
@@ -83,7 +84,11 @@ class Pickled:
     @property
     def size(self) -> int:
         """Bytes of the pickle and of all buffers."""
-        return len(self.data) + sum(buffer.nbytes for buffer in self.buffers)
+        return len(self.data) + (sum(buffer.nbytes for buffer in self.buffers) if self.buffers else 0)
+
+    def detached(self) -> Pickled:
+        """The same with copies of the buffers, which are views of the arguments."""
+        return replace(self, buffers=tuple(memoryview(bytes(one)) for one in self.buffers)) if self.buffers else self
 
 
 def pickled(
@@ -201,13 +206,6 @@ class Snapshot:
         return Snapshot(code, function_name(function), called(function), file, line, needs_cloudpickle, closure)
 
 
-def processes_of(options: CallOptions, executor: str = "", *, in_flow: bool = False) -> Processes:
-    """Pickles the initializer as it is now. Raises `Unpicklable` if that fails."""
-    initializer = bound_initializer(options)
-    pickler = reuse.pickler_of(options, in_flow=in_flow)
-    return Processes(Snapshot.of(initializer, pickler) if initializer else None, executor)
-
-
 def offloaded(shared: Shared, snapshot: Snapshot) -> Snapshot:
     """Moves a large pickle out of memory, on its way to S3."""
     if len(snapshot.code) <= MAX_LOCAL_FILE_BYTES:
@@ -215,8 +213,8 @@ def offloaded(shared: Shared, snapshot: Snapshot) -> Snapshot:
     return replace(snapshot, code=b"", stored=shared.put(memoryview(snapshot.code)))
 
 
-def check(client: Client, options: CallOptions) -> jobs.JobSpec:
-    """The part of a job that its options decide.
+def check(client: Client, options: CallOptions, directory: str = "") -> jobs.JobSpec:
+    """The part of a job that its options decide. `directory` is that of the submit, if this runs later.
 
     Raises:
         InvalidArgument: An option isn't valid; `field` names it.
@@ -226,7 +224,7 @@ def check(client: Client, options: CallOptions) -> jobs.JobSpec:
         known = ", ".join(sorted(CallOptions.__annotations__))
         raise refuse(sorted(unknown)[0], "there is no such option", f"there are: {known}")
     check_options(options)
-    project = Project.of(options)
+    project = Project.of(options, directory)
     if project.env is not None and options.get("python"):
         raise refuse("python", "`env` already chooses the Python environment", "give one of the two")
     spec = needs(_names.with_numbers(client._grid, options), client.settings.queue, project.variables)

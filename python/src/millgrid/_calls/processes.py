@@ -32,7 +32,7 @@ class Processes:
         """Equal for calls that may share a state; empty if none is kept."""
         if self.executor or self.initializer is None:
             return self.executor
-        return hashlib.sha256(self.initializer.code).hexdigest()
+        return str(self.initializer.stored) or hashlib.sha256(self.initializer.code).hexdigest()
 
     def head(self, options: CallOptions) -> Keeping:
         """The head's entries about processes."""
@@ -115,6 +115,7 @@ def bound_initializer(options: CallOptions) -> Callable[[], object] | None:
     if initializer is None:
         return None
 
+    check_options(options)
     arguments = options.get("initargs", ())
     if isinstance(arguments, str) or not hasattr(arguments, "__len__"):
         raise refuse("initargs", "it is not a tuple or a list", "for one argument, write `initargs=(value,)`")
@@ -137,4 +138,15 @@ def tell_sharing(client: Client, name: str) -> None:
             "a library that caches by path may give a call another's file; pass `fresh=True` for a new process each "
             "time, or `fresh=False` if sharing is safe",
             name,
+        )
+
+
+def tell_seeding(client: Client, module: str) -> None:
+    """Warns once of a module that seeds a global random generator when it is imported."""
+    token = object()
+    if client._told_reloads.setdefault((module, "seeding"), token) is token:
+        logger.warning(
+            "millgrid: your module `%s` seeds `random` or NumPy when it is imported, which happens once in each "
+            "process, so only that process's first call is reproducible; seed in the call instead",
+            module,
         )

@@ -72,37 +72,34 @@ def named(grid: Grid, request: jobs.ListJobsRequest, name: str) -> Iterator[jobs
 
 def with_numbers(grid: Grid, options: T) -> T:
     """The options of a job, with numbers in place of the names of jobs in its dependencies and inputs."""
-    return cast(T, _replaced(options, cache(partial(number, grid))))
+    return cast(T, replaced(options, cache(partial(number, grid))))
 
 
-def has_any(options: Mapping[str, object]) -> bool:
-    """Whether the options give a job by its name, which may be another job at each submit."""
-    names: list[str] = []
-
-    def note(name: str) -> int:
-        names.append(name)
-        return 0
-
-    _replaced(options, note)
-    return bool(names)
+def names_in(options: Mapping[str, object]) -> tuple[str, ...]:
+    """The names by which the options give jobs. Each may be another job at each submit."""
+    names: dict[str, int] = {}
+    replaced(options, lambda name: names.setdefault(name, 0))
+    return tuple(names)
 
 
-def _replaced(options: Mapping[str, Any], number_of: Callable[[str], int]) -> dict[str, Any]:
+def replaced(options: Mapping[str, Any], number_of: Callable[[str], int]) -> dict[str, Any]:
+    """Like `with_numbers`, with another source of the numbers."""
+
     def numbered(job: object) -> object:
         return number_of(job) if isinstance(job, str) else job
 
-    replaced = dict(options)
+    changed = dict(options)
     for option in DEPENDENCIES:
         if option in options:
-            replaced[option] = [numbered(job) for job in job_refs.listed(option, options[option])]
+            changed[option] = [numbered(job) for job in job_refs.listed(option, options[option])]
 
     if "after_exit" in options:
         job_refs.listed("after_exit", _jobs_with_codes(options["after_exit"]))
-        replaced["after_exit"] = {numbered(job): codes for job, codes in options["after_exit"].items()}
+        changed["after_exit"] = {numbered(job): codes for job, codes in options["after_exit"].items()}
     if "inputs" in options:
         inputs = check_inputs(options["inputs"])
-        replaced["inputs"] = {path: _numbered_source(source, number_of) for path, source in inputs}
-    return replaced
+        changed["inputs"] = {path: _numbered_source(source, number_of) for path, source in inputs}
+    return changed
 
 
 def _jobs_with_codes(after_exit: object) -> list[object]:

@@ -231,7 +231,7 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     unknown = set(options) - set(Options.__annotations__) - set(Needs.__annotations__)
     if unknown:
         raise refuse(sorted(unknown)[0], "there is no such option", _near(sorted(unknown)[0]))
-    words = command.split() if isinstance(command, str) else [_word(word) for word in command]
+    words = command.split() if isinstance(command, str) else [word(one) for one in command]
     script = grammar.script(options.get("script", b""))
     if not script and not (words[0] if words else "image" in options):
         raise refuse("command", "no command is given", 'e.g. `client.submit(["echo", "hello"])`, or `script=`')
@@ -298,18 +298,13 @@ def needs(options: Needs, queue: str, variables: Mapping[str, str]) -> jobs.JobS
         secrets=dict(options.get("secrets", {})),
         webhook=_webhook(options.get("webhook") or ""),
     )
-    spec.env.update({str(name): _word(value) for name, value in variables.items()})
+    spec.env.update({str(name): word(value) for name, value in variables.items()})
     for name in spec.env:
         if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", name):
             raise refuse("env", f"`{name}` is not a valid variable name")
     if spec.chdir and not spec.chdir.startswith("/"):
         raise refuse("chdir", f"`{spec.chdir}` is not absolute", "it is a directory on the worker; give its absolute path")
-    asked: dict[str, object] = {"cpus": options.get("cpus", 1)}
-    asked.update({"mem": options.get("mem"), "gpus": options.get("gpus"), "scratch": options.get("scratch")})
-    for name, value in asked.items():
-        if value is None:
-            continue
-        spec.resources.MergeFrom(_one_resource(name, value))
+    spec.resources.CopyFrom(resources(options))
     spec.alternatives.extend(grammar.resources("alternatives", one) for one in options.get("alternatives", ()))
     spec.constraints.extend(grammar.constraint("constraints", one) for one in options.get("constraints", ()))
     spec.constraints.extend(grammar.constraint("prefer", one, preferred=True) for one in options.get("prefer", ()))
@@ -333,6 +328,17 @@ def needs(options: Needs, queue: str, variables: Mapping[str, str]) -> jobs.JobS
     _retries(spec, options)
     _after(spec, options)
     return spec
+
+
+def resources(options: Needs) -> jobs.Resources:
+    """The resources of one task."""
+    asked: dict[str, object] = {"cpus": options.get("cpus", 1)}
+    asked.update({"mem": options.get("mem"), "gpus": options.get("gpus"), "scratch": options.get("scratch")})
+    found = jobs.Resources()
+    for name, value in asked.items():
+        if value is not None:
+            found.MergeFrom(_one_resource(name, value))
+    return found
 
 
 def _webhook(source: object) -> str:
@@ -394,7 +400,7 @@ def _retries(spec: jobs.JobSpec, options: Needs) -> None:
     spec.retry.rules.extend(rules)
 
 
-def _word(value: object) -> str:
+def word(value: object) -> str:
     """A value as a task gets it in its command or a variable."""
     return system.slashed(value) if isinstance(value, os.PathLike) else str(value)
 
@@ -570,7 +576,7 @@ def add_rows(spec: jobs.JobSpec, rows: Iterable[Any], store: Store) -> None:
 def _check_placeholders(spec: jobs.JobSpec, scheduled: bool) -> set[str]:
     """Refuses a placeholder that has no value; returns the names of all that the job uses."""
     known = {*_sweeps.BUILT_IN, *spec.array.rows.placeholders, *(_sweeps.OF_SLOT if scheduled else ())}
-    places = [("command", word) for word in spec.command] + [("env", value) for value in spec.env.values()]
+    places = [("command", one) for one in spec.command] + [("env", value) for value in spec.env.values()]
     places += [("inputs", text) for one in spec.inputs for text in (one.source, one.path)]
     places += [("outputs", text) for one in spec.outputs for text in (one.glob, one.prefix)] + [("name", spec.name)]
     for field, text in places:

@@ -21,7 +21,7 @@ from .._errors import MillgridError
 from .._following._provenance import named_files
 from .._syntax._grammar import refuse
 from .._transfer import threads
-from . import credentials, deferred, line_ends, listing, packs, sent, tar, upload
+from . import credentials, deferred, line_ends, listing, mapped, packs, sent, tar, upload
 from ._files import SmallFile, Store
 from .commit import Commit
 from .listing import Entry
@@ -33,6 +33,8 @@ MAX_BYTES, MAX_ENTRIES, MAX_ARCHIVES = 64 << 30, 200_000, 64
 LARGE_BYTES = 100_000_000
 #: The number of listings whose hashes are remembered.
 _KNOWN = 256
+#: A smaller archive is hashed for each job. That is quick, and right even if a write has left the files' times alone.
+MIN_KNOWN_BYTES = 16 << 20
 #: A file that is written twice within this time may keep its version. The second is for times in whole seconds.
 _TICK_NS, _COARSE_TICK_NS = 20_000_000, 2_000_000_000
 
@@ -44,10 +46,12 @@ class Record:
     entries: list[Entry] = field(default_factory=list)
     #: By each archive's hash, a function that uploads it unless the grid has it.
     uploads: dict[bytes, Callable[[], None]] = field(default_factory=dict)
+    #: The user's own path for each that was resolved earlier. A retry compares what that leads to by then.
+    given: dict[Path, Path] = field(default_factory=dict)
 
 
 class Archives:
-    """One client's archives. A directory is read again only after it has changed. Safe to use from any thread."""
+    """One client's archives. A large one is read again only after it has changed. Safe to use from any thread."""
 
     def __init__(self, grid: Grid, *, dry_run: bool = False) -> None:
         self._grid = grid
@@ -91,7 +95,7 @@ class Archives:
             raise refuse("ship", f"`{directory}` is not a directory", hint)
         entries = self._add_tree(spec, ".", directory, "ship")
 
-        sent.remember(sent.archive_key(spec.archives[-1]), [directory], entries)
+        sent.remember(sent.archive_key(spec.archives[-1]), [self._given(directory)], entries)
         if commit := Commit.of(directory.resolve(), entries):
             spec.archives[-1].git_commit = commit.hash
             spec.archives[-1].git_dirty = commit.is_dirty
@@ -135,7 +139,7 @@ class Archives:
             content = _content(entries)
             archive = self._add(spec, path, content.format, content.pieces, entries, f"`{source}`")
         self._store_local(archive, field, source)
-        sent.remember(sent.archive_key(spec.archives[-1]), [source], entries, keep_links=keep_links)
+        sent.remember(sent.archive_key(spec.archives[-1]), [self._given(source)], entries, keep_links=keep_links)
 
     def add_task_files(
         self,
@@ -174,7 +178,7 @@ class Archives:
             for pack in filled:
                 spec.task_files.packs.add(hash=pack.digest(), size=pack.size)
         spec.task_files.index.CopyFrom(packs.write_index(places, store))
-        paths = (local.source if isinstance(local, SmallFile) else local for local in files.values())
+        paths = (local.source if isinstance(local, SmallFile) else self._given(local) for local in files.values())
         sent.remember(sent.task_files_key(spec), paths, keep_links=keep_links)
 
     def add_bytes(self, spec: jobs.JobSpec, path: str, content: bytes) -> None:
@@ -230,7 +234,13 @@ class Archives:
         composition.store_whole(self._grid, upload.Upload(source, digest, size, label), dry_run=self._dry_run)
 
     def _measure(self, source: upload.Source, entries: list[Entry]) -> tuple[bytes, int]:
+        if sum(entry.size for entry in entries) < MIN_KNOWN_BYTES:
+            return upload.measure(source)
+
         key = _key_of(entries)
+        if not mapped.inodes().isdisjoint(entry.version[0] for entry in entries):
+            self._known.pop(key, None)
+            return upload.measure(source)
         if measured := self._known.get(key):
             return measured
 
@@ -242,6 +252,9 @@ class Archives:
             self._known[key] = measured
         return measured
 
+    def _given(self, path: Path) -> Path:
+        return self._record.given.get(path, path) if self._record is not None else path
+
     def _content_of(self, local: Path | SmallFile, *, keep_links: bool) -> packs.Content:
         if isinstance(local, Path):
             return _content(self._list_input(local, keep_links=keep_links))
@@ -251,8 +264,7 @@ class Archives:
 
     def _note_listed(self, source: Path, entries: list[Entry]) -> None:
         if self._record is not None:
-            # The source may be a link, which can be pointed elsewhere.
-            self.note_read([source.absolute() if source.is_symlink() else source.resolve()])
+            self.note_read([source.resolve()])
             self._record.entries += entries
 
     def _list_input(self, source: Path, *, keep_links: bool) -> list[Entry]:

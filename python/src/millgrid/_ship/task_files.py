@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -21,9 +21,7 @@ MAX_TASK_FILES = 100_000
 class TaskFiles:
     """Collects the local files that some inputs name for each task, and checks that they exist."""
 
-    def __init__(self, sources: Iterable[str], *, scheduled: bool = False, read: Container[str] = ()) -> None:
-        """`read` has the sources that were looked at earlier, and are left out."""
-        self._read = read
+    def __init__(self, sources: Iterable[str], *, scheduled: bool = False) -> None:
         self._sources = [source for source in sources if is_per_task(source)]
         self._built_in = (*BUILT_IN, *OF_SLOT) if scheduled else BUILT_IN
         #: The files by their sources after expansion, in the order of the tasks that first name them.
@@ -43,16 +41,17 @@ class TaskFiles:
         for index in indexes if uses_index else [0]:
             self._add(index, None)
 
-    def _add(self, index: int, row: Any) -> None:
+    def names(self, index: int, row: Any) -> Iterator[tuple[str, str]]:
+        """Each source that names a local file for this task, and the source with the task's values."""
         for source in self._sources:
-            name = self._local_name(source, index, row)
-            if name is None or name in self.found or name in self._read:
-                continue
+            if (name := self._local_name(source, index, row)) is not None:
+                yield source, name
 
-            if len(self.found) == MAX_TASK_FILES:
-                hint = "copy them to S3, or split the job"
-                raise refuse("inputs", f"the tasks name more than {MAX_TASK_FILES} local files", hint)
-            self.found[name] = _existing(name, index)
+    def _add(self, index: int, row: Any) -> None:
+        for _, name in self.names(index, row):
+            if name not in self.found:
+                check_count(len(self.found) + 1)
+                self.found[name] = existing(name, index)
 
     def _local_name(self, source: str, index: int, row: Any) -> str | None:
         """The source with a task's values, as its worker will expand it; `None` unless that is a local file."""
@@ -79,9 +78,19 @@ class TaskFiles:
         return next((_rows.word(columns[name]) for name in names if name in columns), None)
 
 
-def _existing(name: str, index: int) -> Path:
-    path = name if os.path.exists(name) else os.path.expanduser(name)
-    if os.path.isfile(path) or os.path.isdir(path):
+def check_count(count: int) -> None:
+    """Raises `InvalidArgument` if the tasks of a job can't have this many files."""
+    if count > MAX_TASK_FILES:
+        hint = "copy them to S3, or split the job"
+        raise refuse("inputs", f"the tasks name more than {MAX_TASK_FILES} local files", hint)
+
+
+def existing(name: str, index: int, directory: str = "") -> Path:
+    """The path that a task's source means in a directory, by default the current one. Raises `InvalidArgument`."""
+    path = os.path.join(directory, name)
+    if not os.path.exists(path):
+        path = os.path.join(directory, os.path.expanduser(name))
+    if name and (os.path.isfile(path) or os.path.isdir(path)):
         return Path(path)
 
     hint = "a source without `s3://`, `job:` or `https://` is a local path, relative to the current directory"

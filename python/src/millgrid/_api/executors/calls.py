@@ -13,6 +13,9 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 from ..._base import system
 from ..._base._wire import GET_JOB, jobs
 from ..._calls.answers import output, results
+from ..._calls.attachments import Attachments
+from ..._calls.call_setup import CallSetup
+from ..._calls.own_inputs import OwnInput
 from ..._calls.payload import Snapshot
 from ..._calls.values.shared import Value
 from ..._errors import MillgridError, Unpicklable
@@ -22,8 +25,8 @@ from ..._following._logs import LogLine
 from ..._following._watch import Subscription
 
 if TYPE_CHECKING:
+    from .changes import Mark
     from .executor import GridExecutor
-    from .files import Local, Version
 
 T = TypeVar("T")
 
@@ -173,10 +176,10 @@ class Call:
     sending: bool = False
     #: The call is being cancelled: it isn't sent any more, nor sent again when its task is cancelled.
     dropped: bool = False
-    #: The local inputs that only this call gets, by their sources.
-    own_inputs: dict[str, Local] | None = None
-    #: The result of `Changes.mark`, if some of the call's files are read only when it is sent.
-    mark_ns: int = 0
+    #: The local inputs that only this call gets.
+    own_inputs: tuple[OwnInput, ...] = ()
+    #: The moment of its submit, if some of its files are read only when it is sent.
+    mark: Mark | None = None
 
     @property
     def values(self) -> tuple[Value, ...]:
@@ -190,7 +193,8 @@ class Call:
             self.arguments = b""
             self.key = None
             self.shared = ()
-            self.own_inputs = None
+            self.own_inputs = ()
+            self.mark = None
 
 
 @dataclass(eq=False)
@@ -224,15 +228,16 @@ class Job:
 
 @dataclass(eq=False)
 class Line:
-    """Calls of one function that were not sent yet."""
+    """Calls of one function with one setup that were not sent yet."""
 
     function: Snapshot
+    setup: CallSetup
     #: Calls in a task; 0: as many as take `TASK_SECONDS`.
     chunk: int
     #: The function's name as people know it.
     name: str
-    #: The common local files of the calls, if they have any.
-    files: Version | None = None
+    #: The setup's files, if a `map` has uploaded them.
+    attachments: Attachments | None = None
     calls: deque[Call] = field(default_factory=deque)
     #: The duration of one call; none: not known yet.
     seconds: float | None = None

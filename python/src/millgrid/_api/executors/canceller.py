@@ -24,12 +24,12 @@ class Canceller(Ledger):
     """Cancels calls that have not begun."""
 
     def _has_given_up(self) -> bool:
-        return self._broken is not None or 0 < self._specs.max_failures <= self._failures
+        return self._broken is not None or 0 < self._max_failures <= self._failures
 
     def _break(self, error: BaseException) -> None:
-        """Fails all calls, as a process pool does when its initializer raises."""
+        """Fails all calls, as a process pool does when its initializer raises, unless some have had another one."""
         with self._changed:
-            if self._broken is not None:
+            if self._broken is not None or len(self._initializer_hashes) > 1:
                 return
             self._broken = error
             self._changed.wait_for(lambda: not any(call.sending for call in self._open_calls))
@@ -43,11 +43,13 @@ class Canceller(Ledger):
 
     def _count_failure(self) -> None:
         with self._changed:
+            if not self._max_failures:
+                return
             self._failures += 1
-            if self._failures != self._specs.max_failures:
+            if self._failures != self._max_failures:
                 return
             calls = list(self._open_calls)
-        logger.warning("millgrid: `max_failures=%d` is reached; further calls are cancelled", self._specs.max_failures)
+        logger.warning("millgrid: `max_failures=%d` is reached; further calls are cancelled", self._max_failures)
         self._elsewhere(self._take_back, calls)
 
     def _abandon(self, calls: list[Call]) -> None:

@@ -6,9 +6,9 @@ import math
 import time
 
 from ..._calls import payload
+from ..._calls.local_files import Local
 from ..._calls.values.shared import Value
 from .calls import Call, Line
-from .files import Local
 
 #: The target duration of a task of small calls: starting an interpreter takes a tenth of it.
 TASK_SECONDS = 1.0
@@ -38,8 +38,8 @@ def next_tasks(line: Line, slots: int, room: int = TASKS_IN_A_JOB, before: float
         call = line.calls[0]
         if waiting and (bool(call.key), len(call.shared)) != (bool(waiting[0].key), len(waiting[0].shared)):
             break
-        # A job has one file for each source.
-        if call.own_inputs and any(own_inputs.setdefault(name, one) != one for name, one in call.own_inputs.items()):
+        # Two versions of a file would change the form of all tasks, which `reuse` goes by.
+        if call.own_inputs and any(own_inputs.setdefault(one.name, one.local) != one.local for one in call.own_inputs):
             break
         line.calls.popleft()
         if not call.future.done() and not call.dropped:

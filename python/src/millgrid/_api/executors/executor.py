@@ -26,20 +26,27 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast
 
 from ..._base._notice import logger
+from ..._base._warnings import warn
 from ..._base.dropping import when_dropped
 from ..._calls import payload, reuse
 from ..._calls.answers import results
 from ..._calls.answers.items import name_item
 from ..._calls.answers.parts import LABEL
 from ..._calls.arguments import file_of
+from ..._calls.attachments import Attachments, checked
+from ..._calls.call_setup import CallSetup
+from ..._calls.options import FixedOptions
 from ..._calls.parameters import Parameters
 from ..._calls.payload import CallOptions, Pickled, Snapshot, function_name
+from ..._calls.processes import bound_initializer
+from ..._calls.unsent_files import UnsentFiles
 from ..._calls.values.packing import Packer
 from ..._errors import MillgridError
+from ..._ship._files import MAX_LOCAL_FILE_BYTES, placeholders_in
+from ..._ship.environments.project import with_one_fresh_build
+from ..._transfer.patience import patiently
 from ..._transfer.threads import is_interrupted, was_ended_by_interrupt
 from .calls import Call, GridFuture, settle
-from .changes import pass_mark
-from .files import Version
 from .ledger import _SETTLING
 from .sender import Sender
 from .snapshots import LARGE_FUNCTION_BYTES, Snapshots
@@ -75,8 +82,13 @@ class GridExecutor(Sender, Executor):
         self.__dict__ = twin.__dict__ = {}
         #: A second object with the same attributes. Threads and futures hold only that, so this one can be collected.
         self._twin = twin
-        super().__init__(client, options, _globals_key)
-        self._snapshots = Snapshots(self._shared, reuse.pickler_of(options))
+        super().__init__(client, _globals_key)
+        self._snapshots = Snapshots()
+        self._initializers = Snapshots()
+        self._unsent_files = UnsentFiles()
+        #: The options that `_read_options` has checked last.
+        self._checked: FixedOptions | None = None
+        self._options, self._initializer = self._read_options(options)
         self._numbers = itertools.count()
         #: The function of each `map` whose default window has held back a part of its input.
         self._unread: dict[object, str] = {}
@@ -93,7 +105,7 @@ class GridExecutor(Sender, Executor):
             running = sum(call.task is not None and call.task.running for call in self._open_calls)
             waiting = len(self._open_calls) - running
         shut = ", shut down" if self._shutdown else ""
-        options = escape(", ".join(f"{name}={value!r}" for name, value in self._options.items()))
+        options = escape(", ".join(f"{name}={value!r}" for name, value in self._options.given.items()))
         return f"<b>millgrid executor</b>({options}){shut}: {waiting} calls waiting, {running} running"
 
     # The interface of `concurrent.futures.Executor`
@@ -108,24 +120,35 @@ class GridExecutor(Sender, Executor):
         return self._submit(fn, args, kwargs, function_name(fn))
 
     def _submit(
-        self, fn: Callable[..., T], args: tuple[Any, ...], kwargs: dict[str, Any], name: str
+        self,
+        fn: Callable[..., T],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        name: str,
+        options: CallOptions | None = None,
     ) -> GridFuture[T]:
-        """As `submit`, under another name: the function may only stand for the one that people know."""
-        call = self._call(fn, args, kwargs)
-        snapshot = self._snapshot(fn)
-        if isinstance(snapshot, Snapshot) and not (self._keeps_files or self._reuses):
-            snapshot = self._snapshots.batchable(snapshot, call)
-        if self._files is None:
-            return self._enqueue(snapshot, 0, [call], name)[0]
+        """As `submit`, under another name: the function may only stand for the one that people know.
 
+        Args:
+            options: Those of a remote function, in place of the executor's own.
+        """
+        fixed, initializer = (self._options, self._initializer) if options is None else self._read_options(options)
+        call = self._call(fixed, name, args, kwargs)
         try:
-            files = self._files.for_submit()
+            snapshot = self._snapshot(fixed, fn)
+            setup = self._setup(fixed, initializer)
         except MillgridError as error:
-            return self._enqueue(error, 0, [call], name)[0]
-        if files.is_partial:
-            call.mark_ns = call.mark_ns or self._files.changes.mark()
-        future = self._enqueue(snapshot, 0, [call], name, files)[0]
-        pass_mark(call.mark_ns)
+            return _failed([call], error)[0]
+
+        is_batched = not (fixed.has_own_files or fixed.reuses)
+        if not (is_batched and fixed.is_self_contained):
+            self._take_files(call, setup, fn, args, kwargs, is_uploaded=False)
+        if is_batched:
+            snapshot = self._snapshots.batchable(snapshot, call)
+        mark = call.mark
+        future = self._enqueue(snapshot, setup, 0, [call], name)[0]
+        if mark:
+            mark.wait()
         return future
 
     def map(
@@ -158,29 +181,39 @@ class GridExecutor(Sender, Executor):
         arguments = zip(*iterables)
         window = buffersize or WINDOW
         length, size = 0 if buffersize else _whole_length(iterables), 0
-        snapshot = self._snapshot(fn)
-        if isinstance(snapshot, Snapshot) and (snapshot.stored or len(snapshot.code) > LARGE_FUNCTION_BYTES):
-            snapshot = replace(snapshot, copies=False)
+        common: tuple[Snapshot, CallSetup, Attachments | None] | MillgridError
         try:
-            files = self._files.for_map() if self._files else None
+            common = self._common_part(fn)
         except MillgridError as error:
-            files, snapshot = None, error
+            common = error
         key = object()
+        name = function_name(fn)
+
+        def take(args: tuple[Any, ...]) -> Call:
+            call = self._call(self._options, name, args, {})
+            if not isinstance(common, MillgridError):
+                self._take_files(call, common[1], fn, args, {}, is_uploaded=True)
+            if call.mark:
+                call.mark.wait()
+            return call
 
         def submit_next(count: int) -> list[GridFuture[T]]:
             nonlocal size
-            calls = [self._call(fn, args, {}) for args in itertools.islice(arguments, count)]
+            calls = list(map(take, itertools.islice(arguments, count)))
             size += sum(len(call.arguments) for call in calls)
             if len(calls) == count and not buffersize:
-                self._unread[key] = function_name(fn)
+                self._unread[key] = name
             else:
                 self._unread.pop(key, None)
-            return self._enqueue(snapshot, chunksize or 0, calls, files=files)
+            if isinstance(common, MillgridError):
+                return _failed(calls, common)
+            snapshot, setup, attachments = common
+            return self._enqueue(snapshot, setup, chunksize or 0, calls, snapshot.name, attachments)
 
         waiting = deque(submit_next(window))
         while key in self._unread and len(waiting) <= length and size < MAX_WHOLE_BYTES:
             waiting.extend(submit_next(window))
-        return self._results(key, submit_next, waiting, window, deadline, function_name(fn))
+        return self._results(key, submit_next, waiting, window, deadline, name)
 
     def _results(
         self,
@@ -300,41 +333,97 @@ class GridExecutor(Sender, Executor):
         if self._pid != os.getpid():
             raise RuntimeError("this executor was made before a fork; make another one in the child")
 
-    def _call(self, fn: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call:
+    def _read_options(self, options: CallOptions) -> tuple[FixedOptions, Snapshot | None]:
+        """The options and the initializer as they are now. Wrong ones are told at once."""
+        fixed = FixedOptions.of(with_one_fresh_build(options, self.id))
+        latest = self._checked
+        if latest is not None and latest.key == fixed.key:
+            fixed = latest
+        else:
+            self._check(fixed)
+
+        initializer = bound_initializer(options)
+        return fixed, initializer and self._initializers.take(initializer, fixed.pickler)
+
+    def _check(self, options: FixedOptions) -> None:
+        spec = payload.check(self._client, options.given)
+        if "index" in placeholders_in(options.given.get("inputs", {})):
+            problem = "`{index}` in `inputs` doesn't count an executor's calls: it begins at 0 in each of its jobs"
+            warn(f"{problem}; name an argument instead, as in `{{sample}}` or `{{row.index}}`")
+
+        with self._changed:
+            self._checked = options
+            self._max_running, self._max_failures = spec.max_running, spec.max_failures
+            self._has_work.notify()
+
+    def _setup(self, options: FixedOptions, initializer: Snapshot | None) -> CallSetup:
+        if initializer is not None and len(initializer.code) > MAX_LOCAL_FILE_BYTES:
+            initializer = self._initializers.offload(initializer, reuse.shared_of(self._client, options.given))
+        return CallSetup.take(self._client, options, initializer, self._files.copies)
+
+    @patiently()
+    def _common_part(self, fn: Callable[..., Any]) -> tuple[Snapshot, CallSetup, Attachments | None]:
+        """What all calls of a map get, with the files uploaded that a `submit` leaves for later."""
+        snapshot = self._snapshot(self._options, fn)
+        if snapshot.stored or len(snapshot.code) > LARGE_FUNCTION_BYTES:
+            snapshot = replace(snapshot, copies=False)
+        setup = self._setup(self._options, self._initializer)
+        return snapshot, setup, Attachments(self._client, setup, checked(self._client, setup)) if setup.roots else None
+
+    def _call(self, options: FixedOptions, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call:
         self._alive()
         future: GridFuture[Any] = GridFuture()
-        packer = Packer(self._shared, pickler=reuse.pickler_of(self._options)) if self._reuses else self._shared
-        arguments: Pickled = payload.pickled(args, kwargs, function_name(fn), packer)
+        shared = reuse.shared_of(self._client, options.given)
+        packer = Packer(shared, pickler=options.pickler) if options.reuses else shared
+        arguments: Pickled = payload.pickled(args, kwargs, name, packer)
         key, data = None, arguments.data
         if arguments.size > payload.INLINE_BYTES:
-            key, data = file_of(self._shared, [arguments]), b""
+            key, data = file_of(shared, [arguments]), b""
         call = Call(future, data, key, arguments.shared, executor=self._twin, number=next(self._numbers))
-        self._unsent_files.check(fn, args, kwargs)
-        if self._keeps_files:
-            call.parameters = Parameters(fn).row(args, kwargs)
-            if self._files is not None:
-                self._files.read_own_inputs(call, fn, args, kwargs)
         future._call = call
         return call
 
-    def _snapshot(self, fn: Callable[..., Any]) -> Snapshot | MillgridError:
-        """The function as it is now, or the error for the futures of its calls."""
-        try:
-            return self._snapshots.offload(self._snapshots.take(fn))
-        except MillgridError as error:
-            return error
+    def _take_files(
+        self,
+        call: Call,
+        setup: CallSetup,
+        fn: Callable[..., Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        *,
+        is_uploaded: bool,
+    ) -> None:
+        """Fixes the files that a call's arguments name, and fails it if one can't be read. See `Files.mark`."""
+        self._unsent_files.check(setup, fn, args, kwargs)
+        if setup.options.has_own_files:
+            call.parameters = Parameters(fn).row(args, kwargs)
+            try:
+                self._files.take_own_inputs(call, setup, fn, args, kwargs)
+            except MillgridError as error:
+                _failed([call], error)
+        if setup.inputs or setup.code_roots:
+            self._files.mark(call, setup, is_uploaded=is_uploaded)
+
+    def _snapshot(self, options: FixedOptions, fn: Callable[..., Any]) -> Snapshot:
+        """The function as it is now."""
+        snapshot = self._snapshots.take(fn, options.pickler)
+        if len(snapshot.code) <= MAX_LOCAL_FILE_BYTES:
+            return snapshot
+        return self._snapshots.offload(snapshot, reuse.shared_of(self._client, options.given))
 
     def _enqueue(
-        self, fn: Snapshot | MillgridError, chunk: int, calls: list[Call], name: str = "", files: Version | None = None
+        self,
+        fn: Snapshot,
+        setup: CallSetup,
+        chunk: int,
+        calls: list[Call],
+        name: str,
+        attachments: Attachments | None = None,
     ) -> list[GridFuture[Any]]:
         futures = [call.future for call in calls]
-        if isinstance(fn, MillgridError):
-            for future in futures:
-                settle(future, results.Outcome(error=fn))
-            return futures
         if not calls:
             return futures
-        if self._streams is not None:
+        if setup.options.given.get("stream_output"):
             self._streams.context = contextvars.copy_context()
         if EARLY_SECONDS and self._dispatcher is None:
             # An error comes again when calls are sent, and is told to them then.
@@ -342,8 +431,7 @@ class GridExecutor(Sender, Executor):
                 self._watch.begin(EARLY_SECONDS)
         with self._changed:
             self._alive()
-            # Chunks that depend on measured times would never match those of an earlier run.
-            line = self._line(fn, chunk or int(self._reuses), name or fn.name, files)
+            line = self._line(fn, setup, chunk, name, attachments)
             if not line.calls:
                 # Further calls don't make a line ready any sooner.
                 self._has_work.notify()
@@ -353,6 +441,12 @@ class GridExecutor(Sender, Executor):
                 self._dispatcher = threading.Thread(target=self._twin._dispatch, name="millgrid-calls", daemon=True)
                 self._dispatcher.start()
         return futures
+
+
+def _failed(calls: list[Call], error: MillgridError) -> list[GridFuture[Any]]:
+    for call in calls:
+        settle(call.future, results.Outcome(error=error))
+    return [call.future for call in calls]
 
 
 def _whole_length(iterables: Iterable[Iterable[Any]]) -> int:

@@ -12,18 +12,17 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 from ..._base import system
-from ..._base._wire import request_id
-from ..._calls import reuse
+from ..._base._wire import jobs, request_id
 from ..._calls.answers import results
 from ..._calls.answers.output import TaskStreams
 from ..._calls.answers.parts import LABEL
-from ..._calls.payload import CallOptions, Snapshot
-from ..._calls.processes import has_own_files
-from ..._calls.unsent_files import UnsentFiles
+from ..._calls.attachments import Attachments
+from ..._calls.call_setup import CallSetup
+from ..._calls.payload import Snapshot
 from ..._following._group import Group
 from ..._transfer.threads import Crew
 from .calls import Call, Line, Task, settle
-from .files import Files, Version
+from .files import Files
 from .snapshots import LARGE_FUNCTION_BYTES
 from .specs import Specs
 
@@ -40,43 +39,38 @@ _SETTLING = threading.local()
 class Ledger:
     """Keeps track of calls until their futures are settled."""
 
-    def __init__(self, client: Client, options: CallOptions, globals_key: str | None) -> None:
-        """Executors with one `globals_key` share their globals. None: this one has its own. Empty: as for a map."""
+    def __init__(self, client: Client, globals_key: str | None) -> None:
+        """`Specs` explains `globals_key`."""
         self._client = client
-        self._options = options
         lock = threading.RLock()
         self._changed = threading.Condition(lock)
         #: The dispatcher waits for this alone, so that the end of a call doesn't wake it for nothing.
         self._has_work = threading.Condition(lock)
-        self._lines: dict[tuple[Snapshot, object, int, str, Version | None], Line] = {}
+        self._lines: dict[tuple[Snapshot, object, CallSetup, int, str, Attachments | None], Line] = {}
         #: The duration of a call by `Line.timing_key`, so that a changed global needs no new probes.
         self._seconds: dict[tuple[str, int, str], float] = {}
         self._open_calls: set[Call] = set()
-        #: `max_running` and `max_failures` count the tasks of all jobs.
+        #: `max_running` and `max_failures` of the latest submit. They count the tasks of all jobs and setups.
+        self._max_running = self._max_failures = 0
         self._open_tasks: set[Task] = set()
         self._failures = 0
         #: The error of all calls, once the initializer has failed without ever having returned.
         self._broken: BaseException | None = None
+        #: The hashes of the first two initializers. Only a remote function can have several.
+        self._initializer_hashes: set[int] = set()
         self._shutdown = False
         self._dispatcher: threading.Thread | None = None
         self._readers = ThreadPoolExecutor(results.readers_of(client), "millgrid-results")
         self._uploads = Crew()
         self._downloads = Crew()
-        self._slots = (0.0, 1)
+        #: Until when it holds, the resources of a call, and how many such calls the grid can run at once.
+        self._slots = (0.0, jobs.Resources(), 1)
         #: The label of the executor's jobs.
         self.id = request_id()[:16]
         self._watch = Group(client._hub, (LABEL, self.id))
-        # With these options each task has one call: they are meant for a call, and hold for a task.
-        self._single = any(options.get(name) for name in ("time", "retries", "at_most_once", "max_failures"))
-        self._single = self._single or bool(options.get("max_tasks_per_child"))
-        # The calls of a task share its directory, so those with files of their own never share a task.
-        self._keeps_files = has_own_files(options)
-        self._reuses = bool(options.get("reuse"))
-        self._unsent_files = UnsentFiles(options)
-        self._shared = reuse.shared_of(client, options)
-        self._specs = Specs(client, options, self.id if globals_key is None else globals_key)
-        self._files = Files.of(client, self._specs.options)
-        self._streams = TaskStreams(client._grid) if options.get("stream_output") else None
+        self._specs = Specs(client, self.id, globals_key)
+        self._files = Files(client)
+        self._streams = TaskStreams(client._grid)
 
     def _drain(self) -> None:
         """Waits until every call has ended."""
@@ -104,15 +98,21 @@ class Ledger:
             self._changed.wait_for(lambda: not wait or call.task is not None or call not in self._open_calls)
             return call.task
 
-    def _line(self, fn: Snapshot, chunk: int, name: str, files: Version | None) -> Line:
-        chunk = 1 if self._keeps_files or (self._single and not chunk) else chunk
-        key = (fn, fn.closure, chunk, name, files)
+    def _line(self, fn: Snapshot, setup: CallSetup, chunk: int, name: str, attachments: Attachments | None) -> Line:
+        options = setup.options
+        # Chunks that depend on measured times would never match those of an earlier run.
+        if options.has_own_files or (not chunk and (options.has_single_calls or options.reuses)):
+            chunk = 1
+
+        key = (fn, fn.closure, setup, chunk, name, attachments)
         line = self._lines.get(key)
         if line is None:
-            if len(self._lines) > 256 or files or fn.stored or len(fn.code) > LARGE_FUNCTION_BYTES:
+            if len(self._lines) > 256 or _holds_much(fn, setup):
                 self._lines = {key: line for key, line in self._lines.items() if line.calls}
-            line = self._lines[key] = Line(fn, chunk, name, files)
+            line = self._lines[key] = Line(fn, setup, chunk, name, attachments)
             line.seconds = self._seconds.get(line.timing_key)
+            if len(self._initializer_hashes) < 2:
+                self._initializer_hashes.add(hash(setup.initializer))
         return line
 
     def _notify(self) -> None:
@@ -178,3 +178,11 @@ class Ledger:
                     self._open_tasks.discard(call.task)
             self._notify()
         self._settle_elsewhere([(call, results.Outcome(error=error)) for call in calls])
+
+
+def _holds_much(function: Snapshot, setup: CallSetup) -> bool:
+    """Whether a line keeps files or a large pickle alive."""
+    pickles = filter(None, (function, setup.initializer))
+    return bool(setup.inputs or setup.code_roots) or any(
+        one.stored or len(one.code) > LARGE_FUNCTION_BYTES for one in pickles
+    )

@@ -8,8 +8,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ..._base._wire import RETRY_JOB, jobs, request_id
-from ..._calls import payload
 from ..._calls.answers import results
+from ..._calls.call_setup import CallSetup
 from ..._errors import ResultLost
 from ..._following import _watch
 from ..._records._states import task_ended
@@ -42,7 +42,7 @@ class Receiver(Canceller):
                     task.attempt, task.ended = news.attempt, True
                 if news.state == jobs.TASK_STATE_FAILED:
                     self._count_failure()
-                plain = None if self._streams else results.plain_answers(self._client, news, job.line.name)
+                plain = None if _streams_output(task) else results.plain_answers(self._client, news, job.line.name)
                 if plain is not None:
                     self._read(task, news, plain)
                     continue
@@ -60,7 +60,7 @@ class Receiver(Canceller):
                 return
             task.running = True
             calls = list(task.calls)
-        if self._streams is not None:
+        if _streams_output(task):
             self._streams.began(task.job.job_id, task.index, task.job.line.name)
         for call in calls:
             set_running(call.future)
@@ -68,7 +68,7 @@ class Receiver(Canceller):
     def _read(self, task: Task, news: jobs.Task, plain: results.Answers | None = None) -> None:
         """Reads what a task has answered, unless that was read already (`plain`), and settles its calls."""
         try:
-            if self._streams is not None and news.attempt:
+            if _streams_output(task) and news.attempt:
                 self._streams.ended(news.job_id, news.index, task.job.line.name)
             self._answered(task, news, plain)
         except BaseException as error:
@@ -103,7 +103,7 @@ class Receiver(Canceller):
         ended, again = [], []
         for number, call in enumerate(task.calls):
             outcome = found.outcomes.get(number)
-            if outcome is None and news.cause == jobs.CAUSE_CANCELLED and task.recalled and not self._once():
+            if outcome is None and news.cause == jobs.CAUSE_CANCELLED and task.recalled and not _runs_once(task):
                 # The task began just before it was cancelled to take some of its calls back.
                 again += self._left_by_recall(task, task.calls[number:])
                 break
@@ -113,7 +113,7 @@ class Receiver(Canceller):
                 again = task.calls[number + 1 :] if news.cause != jobs.CAUSE_CANCELLED else []
                 ended += [(call, outcome)] + [(one, outcome) for one in task.calls[number + 1 :] if one not in again]
                 break
-            if isinstance(outcome.error, ResultLost) and call.lost < results.LOST_RETRIES and not self._once():
+            if isinstance(outcome.error, ResultLost) and call.lost < results.LOST_RETRIES and not _runs_once(task):
                 call.lost += 1
                 again.append(call)
                 continue
@@ -149,14 +149,11 @@ class Receiver(Canceller):
         """The calls of a recalled task that were not cancelled themselves."""
         return [call for call in calls if not (call.dropped and call.future._cancel_here())]
 
-    def _once(self) -> bool:
-        return bool(self._options.get("at_most_once"))
-
     @patiently()
     def _lost(self, task: Task, news: jobs.Task) -> None:
         """The answers died with the worker, though the end was recorded: the task is run again."""
         task.calls[0].lost += 1
-        if self._once() or task.calls[0].lost > results.LOST_RETRIES:
+        if _runs_once(task) or task.calls[0].lost > results.LOST_RETRIES:
             name = task.job.line.name
             message = f"the result of `{name}` died with {news.worker} before it was stored"
             error = ResultLost(message, reason="RESULT_LOST", hint="the function ran; only its result was lost")
@@ -181,19 +178,21 @@ class Receiver(Canceller):
                 call.task, call.dropped = None, False
             if again:
                 line = task.job.line
-                self._line(line.function, chunk, line.name, line.files).calls.extendleft(reversed(again))
+                self._line(line.function, line.setup, chunk, line.name, line.attachments).calls.extendleft(
+                    reversed(again)
+                )
             self._open_tasks.discard(task)
-            if self._specs.max_running:
+            if self._max_running:
                 # A callback may wait for the call that gets this task's place.
                 self._has_work.notify()
             task.job.open -= 1
             if task.job.open == 0 and task.job.subscription is not None:
                 task.job.subscription.close()
-            function = task.job.line.function
-            is_large = function.stored or len(function.code) > payload.SMALL_FUNCTION_BYTES
-            if task.job.open == 0 and (is_large or task.job.line.files):
-                # Futures keep their job alive, which has no more use for the pickle and the files.
-                task.job.line = Line(replace(function, code=b"", stored=""), chunk, task.job.line.name)
+            if task.job.open == 0:
+                # Futures keep their job alive, which has no more use for the pickles and the files.
+                line = task.job.line
+                setup = CallSetup(line.setup.options, None, "", ())
+                task.job.line = Line(replace(line.function, code=b"", stored=""), setup, chunk, line.name)
         if quickly:
             done = [(call, outcome) for call, outcome in ended if settle_quietly(call.future, outcome)]
             self._forget(call for call, _ in done)
@@ -201,3 +200,11 @@ class Receiver(Canceller):
                 self._settle_elsewhere([one for one in ended if one not in done])
         else:
             self._settle(ended)
+
+
+def _runs_once(task: Task) -> bool:
+    return bool(task.job.line.setup.options.given.get("at_most_once"))
+
+
+def _streams_output(task: Task) -> bool:
+    return bool(task.job.line.setup.options.given.get("stream_output"))

@@ -11,10 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 from ..._base import upload_clock
 from ..._base._wire import CALLS_VARIABLE, SUBMIT_JOB, jobs, request_id
-from ..._calls import arguments, payload, s3_access, sizes
+from ..._calls import arguments, payload, reuse, s3_access, sizes
 from ..._calls.answers.parts import LABEL
 from ..._calls.arguments import TaskArguments
+from ..._calls.call_setup import CallSetup
 from ..._calls.job_spec import TaskShape
+from ..._calls.options import FixedOptions
 from ..._ship.archives import Record
 from ..._transfer.patience import patiently
 from ..._transfer.threads import Crew, shielded
@@ -51,7 +53,7 @@ class Sender(Receiver):
                 continue
             tasks: list[list[Call]] = []
             try:
-                slots = self._known_slots()
+                slots = self._known_slots(ready.setup.options)
                 with self._changed:
                     tasks = self._take(ready, slots)
                 if tasks:
@@ -69,7 +71,7 @@ class Sender(Receiver):
         """Waits for a line whose calls may be sent; none once the executor's work is over."""
         with self._changed:
             while self._open_calls or not self._is_ending():
-                if 0 < self._specs.max_running <= len(self._open_tasks):
+                if 0 < self._max_running <= len(self._open_tasks):
                     self._has_work.wait()
                 elif ready := self._ready_lines():
                     return min(ready, key=lambda line: line.calls[0].number)
@@ -90,7 +92,7 @@ class Sender(Receiver):
         """The next tasks of a line."""
         if self._has_given_up():
             return []
-        if limit := self._specs.max_running:
+        if limit := self._max_running:
             # Calls start in the order of their submits. Quick ones may overtake, or each would need its own job.
             may_overtake = limit > 1 and line.seconds is not None and line.seconds < QUICK_SECONDS
             others = (other.calls[0].number for other in self._ready_lines() if other is not line)
@@ -103,11 +105,11 @@ class Sender(Receiver):
                 call.sending = True
         return tasks
 
-    def _known_slots(self) -> int:
-        """The number of calls that the grid can run at once."""
-        at, slots = self._slots
-        if at < time.monotonic():
-            asked = self._specs.resources
+    def _known_slots(self, options: FixedOptions) -> int:
+        """The number of calls with these options that the grid can run at once."""
+        asked = options.resources
+        at, known_for, slots = self._slots
+        if at < time.monotonic() or known_for != asked:
             slots = 0
             for worker in self._client._recent_workers():
                 fits = [worker.cpu_milli // max(1, asked.cpu_milli)]
@@ -115,7 +117,7 @@ class Sender(Receiver):
                 fits += [worker.gpus // asked.gpus] if asked.gpus else []
                 slots += min(fits)
             slots = max(1, slots)
-            self._slots = (time.monotonic() + WORKERS_SECONDS, slots)
+            self._slots = (time.monotonic() + WORKERS_SECONDS, asked, slots)
         return slots
 
     def _send(self, line: Line, chunks: list[list[Call]]) -> None:
@@ -123,14 +125,15 @@ class Sender(Receiver):
 
     def _send_once(self, line: Line, chunks: list[list[Call]]) -> None:
         client = self._client
+        options = line.setup.options
         upload = self._begin_upload(line, chunks)
-        alone = all(len(chunk) == 1 for chunk in chunks) or bool(self._options.get("retries"))
+        alone = all(len(chunk) == 1 for chunk in chunks) or bool(options.given.get("retries"))
         # A reused task must look the same in every job, whatever else is in it.
-        gathers = self._reuses and line.chunk > 1 and not chunks[0][0].key
+        gathers = options.reuses and line.chunk > 1 and not chunks[0][0].key
         copies = line.function.copies and not line.chunk
-        attachments = self._files.for_job(line.files, _marks_of(chunks)) if self._files and line.files else None
+        attachments = self._files.for_job(line, [call for chunk in chunks for call in chunk])
         shape = TaskShape(alone=alone, copies=copies, chunks=gathers)
-        spec = self._specs.make(line.function, shape, line.name, attachments)
+        spec = self._specs.make(line, shape, attachments)
         spec.labels[LABEL] = self.id
         if spec.max_failures:
             spec.max_failures = max(1, spec.max_failures - self._failures)
@@ -138,7 +141,7 @@ class Sender(Receiver):
         if upload is not None:
             self._watch.begin()
             upload.result()
-        self._add_calls(spec, chunks, gathers)
+        self._add_calls(spec, line.setup, chunks, gathers)
         s3_access.drop_result_output(client, spec)
         begun = self._watch.begin()
         job = Job(line, [])
@@ -159,25 +162,26 @@ class Sender(Receiver):
         if job.open == 0:
             job.subscription.close()
 
-    def _add_calls(self, spec: jobs.JobSpec, chunks: list[list[Call]], gathers: bool) -> None:
+    def _add_calls(self, spec: jobs.JobSpec, setup: CallSetup, chunks: list[list[Call]], gathers: bool) -> None:
         spec.env[CALLS_VARIABLE] = sizes.encode(map(len, chunks))
+        firsts = [chunk[0] for chunk in chunks]
+        own_inputs = [self._files.own_inputs_of(call, setup, index) for index, call in enumerate(firsts)]
         tasks = [
-            TaskArguments([call.arguments for call in chunk], chunk[0].key, chunk[0].shared, chunk[0].parameters)
-            for chunk in chunks
+            TaskArguments([call.arguments for call in chunk], chunk[0].key, chunk[0].shared, chunk[0].parameters, own)
+            for chunk, own in zip(chunks, own_inputs, strict=True)
         ]
 
-        is_plain = len(tasks) == 1 and not arguments.values_of(tasks) and not (self._keeps_files or self._reuses)
+        needs_row = setup.options.has_own_files or setup.options.reuses
+        is_plain = len(tasks) == 1 and not arguments.values_of(tasks) and not needs_row
         if is_plain and len(row := payload.row(tasks[0].calls)) <= payload.ALONE_BYTES:
             # A row of an array is stored before the job is submitted: one round of the grid more than this.
             spec.env["MILLGRID_ENTRY"] = row
             return
 
         has_chunks = gathers or any(len(chunk) > 1 for chunk in chunks)
-        own_inputs = {name: one for chunk in chunks for name, one in (chunk[0].own_inputs or {}).items()}
         record = Record()
-        arguments.add(self._client, spec, tasks, self._options, chunks=has_chunks, read=own_inputs, record=record)
-        if self._files and record.entries:
-            self._files.warn_of_changes(record, _marks_of(chunks))
+        arguments.add(self._client, spec, tasks, setup, record, chunks=has_chunks)
+        self._files.warn_of_own_inputs(record, firsts, own_inputs)
 
     def _begin_upload(self, line: Line, chunks: list[list[Call]]) -> Future[Any] | None:
         """Uploads the calls' large arguments, if they have any, while their job is prepared."""
@@ -187,8 +191,5 @@ class Sender(Receiver):
 
         with self._changed:
             ahead = [value for call in itertools.islice(line.calls, CALLS_AHEAD) for value in call.values]
-        return Crew().start(self._shared.upload, values, ahead)
-
-
-def _marks_of(chunks: list[list[Call]]) -> list[int]:
-    return [call.mark_ns for chunk in chunks for call in chunk if call.mark_ns]
+        shared = reuse.shared_of(self._client, line.setup.options.given)
+        return Crew().start(shared.upload, values, ahead)

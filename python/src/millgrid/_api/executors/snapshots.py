@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import operator
 import pickle
 import sys
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any
 
@@ -35,20 +36,19 @@ MAX_CHANGES, STEADY_SUBMITS = 4, 100
 _UNUSED_CODE = pickle.dumps(print)
 
 #: An object of these types has the same pickle for as long as it lives.
-_CONSTANT = {type(None), bool, int, float, complex, str, bytes, ModuleType, object}
+_CONSTANT = {type(None), bool, int, float, complex, str, bytes, object}
 _ABSENT = object()
 
 
 class Snapshots:
     """Remembers the latest snapshot of a function that uses only constants. Safe to use from any thread."""
 
-    def __init__(self, shared: Shared, pickler: Any) -> None:
-        self._shared = shared
-        self._pickler = pickler
+    def __init__(self) -> None:
         self._slow_count = 0
-        #: The latest snapshot that went to S3: until when it counts, its pickle and its name.
-        self._stored: tuple[float, bytes, str] = (0.0, b"", "")
-        self._latest: tuple[Callable[[Any], bool], Snapshot] | None = None
+        #: The latest snapshot that went to S3: until when it counts, its place, its pickle and its name.
+        self._stored: tuple[float, Shared | None, bytes, str] = (0.0, None, b"", "")
+        #: A test for the latest function, its pickler and its snapshot.
+        self._latest: tuple[Callable[[Any], bool], Any, Snapshot] | None = None
         #: By function and line: the hash of its latest pickle, its changes, and the submits since the last.
         self._changes: dict[tuple[str, int], tuple[int, int, int]] = {}
 
@@ -68,35 +68,35 @@ class Snapshots:
         call.arguments = pickle.dumps({"function": snapshot.code, "arguments": call.arguments}, 4)
         return replace(snapshot, code=_UNUSED_CODE, closure=None, copies=False)
 
-    def take(self, function: Callable[..., Any]) -> Snapshot:
+    def take(self, function: Callable[..., Any], pickler: Any) -> Snapshot:
         """The function as it is now. Raises `Unpicklable` if it can't be pickled."""
         if cloudpickle.list_registry_pickle_by_value():
-            return self._pickle(function)
+            return self._pickle(function, pickler)
 
         if latest := self._latest:
-            matches, snapshot = latest
-            if matches(function):
+            matches, its_pickler, snapshot = latest
+            if its_pickler is pickler and matches(function):
                 return snapshot
 
         matcher = _matcher(function)
-        snapshot = self._pickle(function)
-        self._latest = (matcher, snapshot) if matcher else None
+        snapshot = self._pickle(function, pickler)
+        self._latest = (matcher, pickler, snapshot) if matcher else None
         return snapshot
 
-    def offload(self, snapshot: Snapshot) -> Snapshot:
+    def offload(self, snapshot: Snapshot, shared: Shared) -> Snapshot:
         """Moves a large pickle to S3 at once, so that waiting calls don't each keep a version in memory."""
-        until, code, name = self._stored
-        if snapshot.code == code and upload_clock.now() < until:
+        until, place, code, name = self._stored
+        if place is shared and snapshot.code == code and upload_clock.now() < until:
             return replace(snapshot, code=b"", stored=name)
 
-        moved = offloaded(self._shared, snapshot)
+        moved = offloaded(shared, snapshot)
         if moved.stored:
-            self._stored = (upload_clock.now() + STORED_SECONDS, snapshot.code, moved.stored)
+            self._stored = (upload_clock.now() + STORED_SECONDS, shared, snapshot.code, moved.stored)
         return moved
 
-    def _pickle(self, function: Callable[..., Any]) -> Snapshot:
+    def _pickle(self, function: Callable[..., Any], pickler: Any) -> Snapshot:
         begun = time.monotonic()
-        snapshot = Snapshot.of(function, self._pickler)
+        snapshot = Snapshot.of(function, pickler)
         if len(snapshot.code) > LARGE_FUNCTION_BYTES and time.monotonic() - begun > SLOW_SECONDS:
             self._slow_count += 1
             if self._slow_count == SLOW_COUNT:
@@ -112,14 +112,18 @@ def _matcher(function: object) -> Callable[[Any], bool] | None:
     """A test for this function in its present state; none if something that it uses can change in place."""
     if isinstance(function, BuiltinFunctionType) and isinstance(function.__self__, ModuleType):
         return lambda other: other is function
+    if type(function) is partial:
+        return _matcher_of_partial(function)
     if not isinstance(function, FunctionType) or function.__closure__ or function.__kwdefaults__ or vars(function):
         return None
 
     code = function.__code__
     defaults = function.__defaults__
     used = {name: function.__globals__.get(name, _ABSENT) for name in _names(code)}
-    if not _CONSTANT.issuperset(map(type, (*used.values(), *(defaults or ())))):
+    values = (*used.values(), *(defaults or ()))
+    if not all(map(_is_constant, values)):
         return None
+    modules = [value for value in values if type(value) is ModuleType]
     # A pickle also names the imported submodules of the modules that it uses.
     module_count = len(sys.modules)
 
@@ -129,9 +133,40 @@ def _matcher(function: object) -> Callable[[Any], bool] | None:
         for name, value in used.items():
             if other.__globals__.get(name, _ABSENT) is not value:
                 return False
-        return len(sys.modules) == module_count and not other.__kwdefaults__ and not other.__dict__
+        if len(sys.modules) != module_count or (modules and not all(map(_is_constant, modules))):
+            return False
+        return not other.__kwdefaults__ and not other.__dict__
 
     return matches
+
+
+def _matcher_of_partial(function: partial[Any]) -> Callable[[Any], bool] | None:
+    """An initializer is bound to its arguments anew for each submit."""
+    args = function.args
+    is_constant = _CONSTANT.issuperset(map(type, args)) and _has_only_args(function)
+    if not is_constant or (matches_inner := _matcher(function.func)) is None:
+        return None
+
+    def matches(other: Any) -> bool:
+        if type(other) is not partial or len(other.args) != len(args) or not _has_only_args(other):
+            return False
+        return all(map(operator.is_, other.args, args)) and matches_inner(other.func)
+
+    return matches
+
+
+def _has_only_args(function: partial[Any]) -> bool:
+    """`vars` would give the object a dict, and so another pickle than a map makes of the same initializer."""
+    reduced: Any = function.__reduce__()
+    _, _, keywords, attributes = reduced[2]
+    return not keywords and not attributes
+
+
+def _is_constant(value: object) -> bool:
+    """A module that can't be imported, such as one that was loaded by its path, is pickled with its globals."""
+    if type(value) is ModuleType:
+        return sys.modules.get(value.__name__) is value
+    return type(value) in _CONSTANT
 
 
 @lru_cache(maxsize=64)

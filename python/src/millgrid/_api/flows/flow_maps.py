@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from ..._base._wire import CALLS_VARIABLE
-from ..._calls import arguments, sizes
+from ..._calls import sizes
 from ..._calls.arguments import TaskArguments
-from ..._calls.parameters import Parameters
 from ..._syntax._grammar import refuse
 from ..maps import columns
+from ..maps.array_tasks import Arguments, ArrayTasks
 from .handles import FlowJob
 from .steps import Division, FlowMap, Item, Step
 
@@ -21,7 +20,6 @@ if TYPE_CHECKING:
 #: The most tasks that divide a step's result. Each of them downloads all of it.
 MAX_SLICES = 10_000
 
-_Call = tuple[tuple[Any, ...], dict[str, Any]]
 _CONSTANT_HINT = "to give every call a whole value, write `functools.partial(f, name=value)` or `f.partial(...)`"
 
 
@@ -37,11 +35,8 @@ def add_map(
     tasks: int | None,
 ) -> FlowMap[Any]:
     """Adds an array job of calls to a flow."""
-    step = Step(flow, what)
-    step.bind_plain_constants()
-    if max_running is not None:
-        step.options.pop("max_workers", None)
-        step.options["max_running"] = max_running
+    step = Step(flow, what, is_map=True, max_running=max_running)
+    array = ArrayTasks(flow._client, step.setup, step.function)
 
     given = [*positional, *named.values()]
     division = _inherited_division(step, given, tasks)
@@ -56,17 +51,16 @@ def add_map(
 
     calls = columns.calls([*map(items, positional)], {name: items(one) for name, one in named.items()}, product=product)
     if division and not division.call_count:
-        rows = _sliced(step, next(calls), division)
+        _add_slices(array, step, next(calls), division)
         spec = step.spec(division, counted_by=_item(step, given[0], division).reference)
         spec.env[CALLS_VARIABLE] = sizes.UNKNOWN
     else:
-        rows, counts = _chunked(step, calls, size)
-        division = _checked_division(counts, size, division)
+        array.take(calls, size, step.packer, step.pickled)
+        division = _checked_division(array.counts, size, division)
         spec = step.spec(division)
-        spec.env[CALLS_VARIABLE] = sizes.encode(counts)
 
-    step.placeholders.finish()
-    arguments.add(flow._client, spec, rows, step.options, chunks=size > 1)
+    array.placeholders.finish()
+    array.add_to(spec)
     job = cast(FlowMap[Any], flow._add(spec, step.edges(), FlowMap))
     job._division = division
     job._streams_output = step.options.get("stream_output", False)
@@ -118,27 +112,12 @@ def _item(step: Step, job: FlowJob, division: Division) -> Item:
     return Item(job, f"{step.input_number(job)} {way}")
 
 
-def _sliced(step: Step, call: _Call, division: Division) -> list[TaskArguments]:
+def _add_slices(array: ArrayTasks, step: Step, call: Arguments, division: Division) -> None:
     """Every task repeats the same call for each of its items. The rows differ, because `reuse` goes by them."""
-    step.placeholders.check({"slice": 0}, *call)
+    array.placeholders.check({"slice": 0}, *call)
     pickled = step.pickled(*call, step.packer())
-    return [TaskArguments.of(step.shared, [pickled], {"slice": index}) for index in range(division.task_count)]
-
-
-def _chunked(step: Step, calls: Iterator[_Call], size: int) -> tuple[list[TaskArguments], list[int]]:
-    """The arguments of each task, and the number of its calls."""
-    parameters = Parameters(step.function)
-    step.placeholders.refuse_in_chunks(size)
-    rows = []
-    counts = []
-    while chunk := list(itertools.islice(calls, size)):
-        packer = step.packer()
-        pickled = [step.pickled(args, kwargs, packer) for args, kwargs in chunk]
-        row = parameters.row(*chunk[0]) if size == 1 else {}
-        step.placeholders.check(row, *chunk[0])
-        rows.append(TaskArguments.of(step.shared, pickled, row, chunks=size > 1))
-        counts.append(len(chunk))
-    return rows, counts
+    for index in range(division.task_count):
+        array.append(TaskArguments.of(step.shared, [pickled], {"slice": index}))
 
 
 def _checked_division(counts: Sequence[int], size: int, inherited: Division | None) -> Division:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 from ..._base._wire import jobs
 from ..._calls import arguments, payload, reuse
 from ..._calls.arguments import TaskArguments
+from ..._calls.placeholders import Placeholders
 from ..._transfer.patience import patiently
 from .handles import FlowCall, FlowJob
 from .steps import Step
@@ -19,7 +20,8 @@ if TYPE_CHECKING:
 def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> FlowJob:
     """Adds a call of a function to a flow."""
     step = Step(flow, what)
-    step.placeholders.refuse_any("gets no value from `flow.submit`", "write the path out, or use `flow.map`")
+    placeholders = Placeholders(step.function, step.setup.sources)
+    placeholders.refuse_any("gets no value from `flow.submit`", "write the path out, or use `flow.map`")
     pickled = step.pickled(args, kwargs, step.packer())
     spec = step.spec()
     task = TaskArguments.of(step.shared, [pickled])

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._base._wire import REVISION_RULES, jobs
 from ..._calls import payload, reuse
+from ..._calls.attachments import Attachments, checked
+from ..._calls.call_setup import CallSetup
 from ..._calls.job_spec import TaskShape, make_spec
 from ..._calls.payload import CallOptions, Pickled, Snapshot
-from ..._calls.placeholders import Placeholders
 from ..._calls.unsent_files import UnsentFiles
 from ..._calls.values.packing import Packer
 from ..._syntax._grammar import refuse
@@ -55,16 +56,23 @@ class Item:
 
 
 class Step:
-    """A function with its options, and the earlier steps that its arguments have used so far."""
+    """A function with its setup, and the earlier steps that its arguments have used so far."""
 
-    def __init__(self, flow: Flow, what: Callable[..., Any]) -> None:
+    def __init__(
+        self, flow: Flow, what: Callable[..., Any], *, is_map: bool = False, max_running: int | None = None
+    ) -> None:
+        """Fixes all that the step's calls have in common, before any of their arguments is taken."""
         self.flow = flow
         self.function: Callable[..., Any] = what.function if isinstance(what, RemoteFunction) else what
-        self.options = what.options.copy() if isinstance(what, RemoteFunction) else CallOptions()
+        options = what.options.copy() if isinstance(what, RemoteFunction) else CallOptions()
+        if max_running is not None:
+            options.pop("max_workers", None)
+            options["max_running"] = max_running
+        self.setup = CallSetup.of(flow._client, options, in_flow=True)
+        self.options = self.setup.options.given
         self.name = payload.function_name(self.function)
-        self.placeholders = Placeholders(self.function, self.options.get("inputs", {}))
         self.shared = reuse.shared_of(flow._client, self.options)
-        self._unsent_files = UnsentFiles(self.options)
+        self._unsent_files = UnsentFiles()
         self._pickler = reuse.pickler_of(self.options, in_flow=True)
         #: By position: the steps whose whole value is used, and the maps that are followed task by task.
         self.used: dict[int, FlowJob] = {}
@@ -77,8 +85,13 @@ class Step:
         if isinstance(self.function, partial) and type(self.function).__call__ is partial.__call__:
             self._constants = self.function
             self._bound = self.function.func
+        if is_map:
+            self._bind_plain_constants()
 
-    def bind_plain_constants(self) -> None:
+        self._snapshot = Snapshot.of(self._bound, self._pickler)
+        self._attachments = Attachments(flow._client, self.setup, checked(flow._client, self.setup))
+
+    def _bind_plain_constants(self) -> None:
         """Pickles the constants once with the function, instead of with each call, unless they use earlier steps."""
         self.pickled((), {}, self.packer())
         if not self.used:
@@ -91,7 +104,7 @@ class Step:
 
     def pickled(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], packer: Packer) -> Pickled:
         """The arguments of one call."""
-        self._unsent_files.check(self.function, args, kwargs)
+        self._unsent_files.check(self.setup, self.function, args, kwargs)
         constants = self._constants
         return payload.pickled((*constants.args, *args), {**constants.keywords, **kwargs}, self.name, packer)
 
@@ -124,13 +137,8 @@ class Step:
         flow = self.flow
         client = flow._client
         has_chunks = division is not None and division.chunksize != 1
-        spec = make_spec(
-            client,
-            Snapshot.of(self._bound, self._pickler),
-            self.options,
-            TaskShape(value=True, chunks=has_chunks, counted_by=counted_by),
-            processes=payload.processes_of(self.options, in_flow=True),
-        )
+        shape = TaskShape(value=True, chunks=has_chunks, counted_by=counted_by)
+        spec = make_spec(client, self._snapshot, self.setup, shape, attachments=self._attachments)
         spec.name = f"{flow.name}/{spec.name}"
 
         if not spec.outputs[-1].to_grid:

@@ -27,7 +27,7 @@ def calls(
         warn(f"`map` passes one character of `{strings[0]}` to each call; {_HINT}")
 
     iterators = [_iterator(name, column) for name, column in columns.items()]
-    rows = itertools.product(*iterators) if product else _zipped(iterators, lengths)
+    rows = _crossed(iterators) if product else _zipped(iterators, lengths)
     count = len(positional)
     return ((row[:count], dict(zip(named, row[count:], strict=True))) for row in rows)
 
@@ -47,6 +47,11 @@ def _lengths(columns: Mapping[str, Iterable[Any]]) -> dict[str, int]:
             if isinstance(column, Sized):
                 lengths[name] = len(column)
     return lengths
+
+
+def _crossed(iterators: Sequence[Iterator[Any]]) -> Iterator[tuple[Any, ...]]:
+    """Runs no generator before the first row is taken, by when the map has fixed what its calls have in common."""
+    yield from itertools.product(*iterators)
 
 
 def _zipped(iterators: Sequence[Iterator[Any]], lengths: Mapping[str, int]) -> Iterator[tuple[Any, ...]]:

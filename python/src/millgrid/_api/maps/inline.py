@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import hashlib
+import os
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor, ThreadPoolExecutor
-from types import CoroutineType
+from types import CoroutineType, SimpleNamespace
 from typing import Any, NoReturn, TypeVar
 
 from ..._calls import payload
@@ -19,18 +22,65 @@ T = TypeVar("T")
 
 
 class Initialized:
-    """A function whose initializer runs in this process. It isn't copied, since it uses the globals that were set."""
+    """A function whose initializer runs in this process. It isn't copied, since it uses the globals that were set.
 
-    def __init__(self, function: Callable[..., Any], initializer: Callable[[], object]) -> None:
+    The initializer runs again if its pickle has changed since the last call, as it would on the grid.
+    """
+
+    def __init__(self, function: Callable[..., Any]) -> None:
         self.__qualname__ = payload.function_name(function)
         self._function = function
-        self._initializer: Callable[[], object] | None = initializer
+        self._initializer: Callable[[], object] = int
+        #: The globals that the initializer has set, by their IDs.
+        self._loaded: dict[int, object] = {}
+        self._digest = b""
+
+    def by(self, initializer: Callable[[], object]) -> Initialized:
+        """The function with this initializer from now on."""
+        self._initializer = initializer
+        return self
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        if self._initializer is not None:
-            _awaited(self._initializer())
-            self._initializer = None
-        return self._function(*args, **kwargs)
+        if self._digest != _digest_of(self._initializer, self._loaded):
+            self._initialize()
+        try:
+            return _awaited(self._function(*args, **kwargs))
+        finally:
+            self._digest = _digest_of(self._initializer, self._loaded)
+
+    def _initialize(self) -> None:
+        scope = getattr(getattr(self._initializer, "func", None), "__globals__", {})
+        before = dict(scope)
+        self._digest = b""
+        _awaited(self._initializer())
+        self._loaded = {id(value): value for name, value in scope.items() if before.get(name) is not value}
+
+
+def _digest_of(initializer: Callable[[], object], loaded: dict[int, object]) -> bytes:
+    """The hash of a pickle in which a loaded state, and whatever can't be pickled, counts by its identity."""
+
+    class Pickler(pickles.pickler_class()):  # type: ignore[misc]
+        def persistent_id(self, one: object) -> int | None:
+            return id(one) if id(one) in loaded else None
+
+        def reducer_override(self, one: Any) -> Any:
+            try:
+                reduced = super().reducer_override(one)
+                if reduced is not NotImplemented or callable(one):
+                    return reduced
+                reduce = self.dispatch_table.get(type(one))
+                return reduce(one) if reduce else one.__reduce_ex__(5)
+            except Exception:
+                return int, (id(one),)
+
+    digest = hashlib.sha256()
+    file = SimpleNamespace(write=lambda data: digest.update(data.raw() if hasattr(data, "raw") else data))
+    try:
+        Pickler(file, 5).dump(initializer)
+    except Exception:
+        # Without a comparison, the initializer runs each time.
+        return os.urandom(8)
+    return digest.digest()
 
 
 def _awaited(value: Any) -> Any:
@@ -41,11 +91,30 @@ def _awaited(value: Any) -> Any:
         return thread.submit(asyncio.run, value).result()
 
 
-def outcome(function: Callable[..., Any], args: Iterable[Any], kwargs: dict[str, Any]) -> results.Outcome:
-    """Calls a copy of the function with copies of the arguments; a copy of the outcome."""
+def copies_of(function: Callable[..., Any]) -> Callable[[], Callable[..., Any]]:
+    """Makes copies of the function as it is now. Each raises `Unpicklable` if that can't be pickled."""
+    if isinstance(function, Initialized):
+        return lambda: function
+    try:
+        return functools.partial(classes.loads, payload.pickled_function(function))
+    except MillgridError as error:
+        return functools.partial(_raise, error)
+
+
+def _raise(error: MillgridError) -> NoReturn:
+    raise error
+
+
+def outcome(
+    function: Callable[..., Any],
+    args: Iterable[Any],
+    kwargs: dict[str, Any],
+    new_copy: Callable[[], Callable[..., Any]] | None = None,
+) -> results.Outcome:
+    """Calls a copy of the function with copies of the arguments; a copy of the outcome. A map passes `copies_of`."""
     name = payload.function_name(function)
     try:
-        copy = function if isinstance(function, Initialized) else classes.loads(payload.pickled_function(function))
+        copy = (new_copy or copies_of(function))()
         sent = payload.pickled(tuple(args), kwargs, name)
         own_args, own_kwargs = classes.loads(sent.data, buffers=sent.buffers)
     except MillgridError as error:
@@ -89,6 +158,21 @@ class InlineExecutor(Executor):
             raise RuntimeError("cannot schedule new futures after shutdown")
         return inline_future(fn, args, kwargs)
 
+    def map(
+        self,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+        buffersize: int | None = None,
+    ) -> Iterator[T]:
+        """Makes the calls, all with the function as it is now."""
+        if self._shutdown:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        new_copy = copies_of(fn)
+        outcomes = [outcome(fn, args, {}, new_copy) for args in zip(*iterables)]
+        return (one.get() for one in outcomes)
+
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Takes no more calls."""
         self._shutdown = True
@@ -101,10 +185,11 @@ class InlineCalls:
         self, function: Callable[..., Any], calls: Iterable[tuple[tuple[Any, ...], dict[str, Any]]]
     ) -> None:
         parameters = Parameters(function._function if isinstance(function, Initialized) else function)
+        new_copy = copies_of(function)
         self._rows, self._outcomes = [], []
         for args, kwargs in calls:
             self._rows.append({f"row.{name}": value for name, value in parameters.row(args, kwargs).items()})
-            self._outcomes.append(outcome(function, args, kwargs))
+            self._outcomes.append(outcome(function, args, kwargs, new_copy))
         self.id = 0
         self.task_count = len(self._outcomes)
 

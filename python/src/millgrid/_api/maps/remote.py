@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import functools
-import itertools
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overload
 
 from ..._base._warnings import warn
-from ..._base._wire import CALLS_VARIABLE
-from ..._calls import payload, reuse, s3_access, sizes
+from ..._calls import payload, reuse, s3_access
 from ..._calls.answers import results as answers
-from ..._calls.arguments import TaskArguments
-from ..._calls.arguments import add as add_arguments
+from ..._calls.call_setup import CallSetup
 from ..._calls.job_spec import TaskShape, make_spec
-from ..._calls.parameters import Parameters
-from ..._calls.payload import CallOptions, function_name
-from ..._calls.placeholders import Placeholders
+from ..._calls.options import keep_iterators
+from ..._calls.payload import CallOptions, Pickled, function_name
 from ..._calls.processes import bound_initializer
 from ..._calls.unsent_files import UnsentFiles
 from ..._calls.values.packing import Packer
@@ -33,6 +29,7 @@ from ..executors.calls import GridFuture
 from ..executors.executor import GridExecutor
 from ..jobs._jobs import Job
 from . import columns
+from .array_tasks import ArrayTasks
 from .inline import Initialized, InlineCalls, inline_future
 
 if TYPE_CHECKING:
@@ -101,11 +98,13 @@ class RemoteFunction(Generic[P, T]):
         functools.update_wrapper(self, function)
         self.__name__ = function_name(function)
         self.function = function
+        keep_iterators(options)
         self.options = options
         self._client = client
         self._lock = threading.Lock()
         self._executors: dict[int, GridExecutor] = {}
         self._globals_key = os.urandom(8).hex()
+        self._initialized = Initialized(function)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
         """Calls the function here."""
@@ -125,10 +124,9 @@ class RemoteFunction(Generic[P, T]):
             return (_restorer(), (self.function, dumps_by_value(self.options, pickler=pickler)))
         return (RemoteFunction, (self.function, None, self.options))
 
-    @functools.cached_property
     def _inline(self) -> Callable[..., T]:
         initializer = bound_initializer(self.options)
-        return Initialized(self.function, initializer) if initializer else self.function
+        return self._initialized.by(initializer) if initializer else self.function
 
     def __repr__(self) -> str:
         return f"<remote {function_name(self.function)}>"
@@ -151,12 +149,14 @@ class RemoteFunction(Generic[P, T]):
     def submit(self, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
         """Calls the function on the grid; a `concurrent.futures.Future` of its result.
 
+        Each `submit` reads the options and the initializer as they are then.
+
         Raises:
             Unpicklable: The arguments can't be sent.
         """
         if _default.is_inline():
-            return inline_future(self._inline, args, kwargs)
-        return self._executor().submit(self.function, *args, **kwargs)
+            return inline_future(self._inline(), args, kwargs)
+        return self._executor()._submit(self.function, args, kwargs, function_name(self.function), self.options)
 
     def map(
         self,
@@ -194,15 +194,16 @@ class RemoteFunction(Generic[P, T]):
             warn("`chunksize` is ignored: with `outputs`, each call is a task of its own")
             chunksize = 1
         if _default.is_inline():
-            return cast("Calls[T]", InlineCalls(self._inline, calls))
+            return cast("Calls[T]", InlineCalls(self._inline(), calls))
         client = self._client or _default.client()
         options: CallOptions = {**self.options}
         if max_running is not None:
             options.pop("max_workers", None)
             options["max_running"] = max_running
         name = function_name(self.function)
-        spec = make_spec(client, self.function, options, TaskShape(chunks=chunksize > 1))
-        self._add_calls(client, spec, calls, chunksize, name)
+        setup = CallSetup.of(client, options)
+        spec = make_spec(client, self.function, setup, TaskShape(chunks=chunksize > 1))
+        self._add_calls(client, setup, spec, calls, chunksize, name)
         if options.get("outputs"):
             _sweeps.warn_of_mistakes(spec, ())
         with patiently():
@@ -216,36 +217,29 @@ class RemoteFunction(Generic[P, T]):
     def _add_calls(
         self,
         client: Client,
+        setup: CallSetup,
         spec: jobs.JobSpec,
         calls: Iterator[tuple[tuple[Any, ...], dict[str, Any]]],
         chunksize: int,
         name: str,
     ) -> None:
         """Makes a task of each chunk of calls."""
-        tasks: list[TaskArguments] = []
-        parameters = Parameters(self.function)
-        placeholders = Placeholders(self.function, self.options.get("inputs", {}))
-        placeholders.refuse_in_chunks(chunksize)
-        unsent_files = UnsentFiles(self.options)
-        counts: list[int] = []
-        shared = reuse.shared_of(client, self.options)
-        while chunk := list(itertools.islice(calls, chunksize)):
-            packer = Packer(shared, pickler=reuse.pickler_of(self.options))
-            pickled = [payload.pickled(args, kwargs, name, packer) for args, kwargs in chunk]
-            row = parameters.row(*chunk[0]) if chunksize == 1 else {}
-            placeholders.check(row, *chunk[0])
-            for args, kwargs in chunk:
-                unsent_files.check(self.function, args, kwargs)
-            tasks.append(TaskArguments.of(shared, pickled, row, chunks=chunksize > 1))
-            counts.append(len(chunk))
+        unsent_files = UnsentFiles()
+        shared = reuse.shared_of(client, setup.options.given)
+        pickler = reuse.pickler_of(setup.options.given)
 
-        placeholders.finish()
-        if not tasks:
+        def pickled(args: tuple[Any, ...], kwargs: Mapping[str, Any], packer: Packer) -> Pickled:
+            unsent_files.check(setup, self.function, args, kwargs)
+            return payload.pickled(args, kwargs, name, packer)
+
+        tasks = ArrayTasks(client, setup, self.function)
+        tasks.take(calls, chunksize, lambda: Packer(shared, pickler=pickler), pickled)
+        tasks.placeholders.finish()
+        if not tasks.counts:
             message = f"there is no item to call `{name}` with, and a job needs at least one"
             raise InvalidArgument(message, hint="skip the map when the list is empty", field="rows", reason="USAGE")
 
-        spec.env[CALLS_VARIABLE] = sizes.encode(counts)
-        add_arguments(client, spec, tasks, self.options, chunks=chunksize > 1)
+        tasks.add_to(spec)
 
     def _executor(self) -> GridExecutor:
         client = self._client or _default.client()
@@ -254,8 +248,7 @@ class RemoteFunction(Generic[P, T]):
             if executor is None or not executor.usable():
                 if executor is not None and executor._pid == os.getpid():
                     executor.shutdown(wait=False)
-                key = "" if self.options.get("initializer") else self._globals_key
-                executor = self._executors[id(client)] = GridExecutor(client, self.options, _globals_key=key)
+                executor = self._executors[id(client)] = GridExecutor(client, self.options, _globals_key=self._globals_key)
             return executor
 
 

@@ -13,6 +13,7 @@ from ..._following._watch import pages
 from ..._ship._files import job_word
 from ..._text import one_line
 from ..._transfer import threads
+from ..processes import tell_seeding
 
 if TYPE_CHECKING:
     from ..._api._client import Client
@@ -62,6 +63,8 @@ def _tell_of_step(client: Client, job_id: int) -> jobs.Job:
         for frame in frames.split(b"\n"):
             if frame.startswith(_FRAME):
                 tell(client, job.name, task.worker, frame)
+            elif frame.startswith(b"seeds "):
+                tell_seeding(client, one_line(frame.removeprefix(b"seeds ").decode(errors="replace")))
     return job
 
 

@@ -42,7 +42,7 @@ from ..._transfer.patience import patiently
 from ..._transfer.progress import DOWNLOADS
 from ..._worker import pickles
 from ..._worker.versions import MODULE_ADVICE, missing_module_hint
-from ..processes import tell_reload, tell_sharing
+from ..processes import tell_reload, tell_seeding, tell_sharing
 from ..sizes import TaskSizes
 from . import classes, differences, parts
 from .items import explain_missing_module, name_item
@@ -175,6 +175,8 @@ def answers(client: Client, task: jobs.Task, name: str, load: Callable[[bytes], 
             found.warm_up_seconds = float(words[1])
         elif words[0] == b"differs":
             differences.tell(client, name, task.worker, b" ".join(words))
+        elif words[0] == b"seeds":
+            tell_seeding(client, one_line(words[1].decode(errors="replace")))
         elif words[0] == b"shared":
             tell_sharing(client, name)
         elif words[0] == b"reload":

@@ -16,13 +16,14 @@ IMPORTED = frozenset({".py", ".pyi", ".typed"})
 COMPILED = frozenset({".so", ".pyd", ".dylib"})
 
 
-def below(path: Path) -> dict[str, Path]:
-    """The files of a package or a module, by their names in an archive."""
+def below(path: Path, own_name: str | None = None) -> dict[str, Path]:
+    """The files of a package or a module, by their names in an archive. These begin with the path's, or `own_name`."""
+    own_name = path.name if own_name is None else own_name
     if path.is_file():
-        return {path.name: path}
+        return {own_name: path}
     found = {}
     for file in sorted(path.rglob("*")):
-        name = file.relative_to(path.parent)
+        name = own_name / file.relative_to(path)
         inner = name.parts[1:]
         is_in_cache = "__pycache__" in inner or any(part.startswith(".") for part in inner[:-1])
         if file.is_file() and not is_in_cache and not is_by_product(file.name, is_directory=False):

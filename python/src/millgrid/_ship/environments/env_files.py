@@ -27,17 +27,17 @@ def names_paths(env: Env) -> bool:
     return any(NamedPath.on(line) for text in env.requirements for line in text.splitlines())
 
 
-def new_reader() -> Reader:
+def new_reader(start: str) -> Reader:
     """A reader for the requirements of an `Env`. A path that this machine lacks is taken to be on the workers."""
-    return Reader("env", Path.cwd(), lambda _, path: os.path.exists(path))
+    return Reader("env", Path(start).absolute(), lambda _, path: os.path.exists(path))
 
 
-def send(spec: jobs.JobSpec, env: Env, archives: Archives) -> Env:
-    """Adds the files to a job, and returns the environment that installs those copies."""
+def send(spec: jobs.JobSpec, env: Env, archives: Archives, start: str = "") -> Env:
+    """Adds the files to a job, and returns the environment that installs those copies. See `Project.start`."""
     if not names_paths(env):
         return env
 
-    reader = new_reader()
+    reader = new_reader(start)
     lines = list(reader.lines(env.requirements))
     lists = sorted(file for file, _ in reader.files)
     archives.note_read(lists)

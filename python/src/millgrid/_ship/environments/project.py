@@ -26,13 +26,26 @@ _Options = TypeVar("_Options", bound=Mapping[str, Any])
 
 
 @dataclass(frozen=True)
+class Module:
+    """A module, a package or a folder of code in the list of `ship`."""
+
+    #: The name of its file or directory in a task. The path may be that of a link's target.
+    name: str
+    path: Path
+
+    def files(self) -> dict[str, Path]:
+        """Its files, by their names in an archive."""
+        return _archive.below(self.path, self.name)
+
+
+@dataclass(frozen=True)
 class Project:
     """The code and the Python environment that a job's options ask for."""
 
     #: The directory that tasks start in a copy of.
     directory: Path | None
     #: Modules and packages that tasks can import.
-    modules: tuple[Path, ...]
+    modules: tuple[Module, ...]
     #: None if the option `env` only sets variables.
     env: Env | None
     variables: Mapping[str, str]
@@ -46,9 +59,11 @@ class Project:
     pixi: str
     #: Whether the environment is built again, or the name under which several jobs share such a build.
     fresh_env: bool | str
+    #: The directory to which the paths in the lists of `env` are relative; empty for the current one.
+    start: str
 
     @classmethod
-    def of(cls, options: Mapping[str, Any]) -> Project:
+    def of(cls, options: Mapping[str, Any], start: str = "") -> Project:
         """Checks the options, and reads no file.
 
         Raises:
@@ -76,7 +91,7 @@ class Project:
             raise refuse("ship", "the path is empty", "write `ship='.'` for the current directory")
         project = cls(
             directory=Path(ship).expanduser().absolute() if is_directory else None,
-            modules=() if is_directory else _module_paths(ship),
+            modules=() if is_directory else modules_of(ship),
             env=env if isinstance(env, Env) else None,
             variables=env.variables if isinstance(env, Env) else env,
             uv=uv,
@@ -87,6 +102,7 @@ class Project:
             conda=None if conda is None else Path(conda).absolute(),
             pixi=_name("pixi_env", options.get("pixi_env") or "default") if pixi else "",
             fresh_env=options.get("fresh_env") or False,
+            start=start,
         )
         chosen = {
             "env": project.env and (project.env.is_made or project.env.python),
@@ -185,18 +201,19 @@ class Project:
     def zipped_modules(self) -> bytes:
         """A zip of the modules and packages, each below its own name; empty if there are none."""
         files: dict[str, Path] = {}
-        for path in self.modules:
-            if not path.exists():
-                raise refuse("ship", f"there is no `{path}`", "name a module, a package or a folder of Python code")
-            files.update(_archive.below(path))
+        for module in self.modules:
+            if not module.path.exists():
+                hint = "name a module, a package or a folder of Python code"
+                raise refuse("ship", f"there is no `{module.path}`", hint)
+            files.update(module.files())
         return _archive.pack(files)
 
 
-def with_one_fresh_build(options: _Options) -> _Options:
+def with_one_fresh_build(options: _Options, name: str = "") -> _Options:
     """Options for several jobs, in which `fresh_env=True` stands for one build that all of them share."""
     if options.get("fresh_env") is not True:
         return options
-    return cast(_Options, {**options, "fresh_env": uuid.uuid4().hex})
+    return cast(_Options, {**options, "fresh_env": name or uuid.uuid4().hex})
 
 
 def _names(option: str, value: object) -> tuple[str, ...]:
@@ -210,16 +227,19 @@ def _name(option: str, value: object) -> str:
     return value
 
 
-def _module_paths(ship: object) -> tuple[Path, ...]:
+def modules_of(ship: object) -> tuple[Module, ...]:
+    """The modules that `ship` lists. Raises `InvalidArgument` if it is no such list."""
     listed = [ship] if isinstance(ship, ModuleType) else ship
     if not isinstance(listed, Iterable):
         raise refuse("ship", f"{ship!r} is neither a directory nor a list of modules", "e.g. `ship='.'`")
-    return tuple(map(_module_path, listed))
+    return tuple(map(_module, listed))
 
 
-def _module_path(one: object) -> Path:
+def _module(one: object) -> Module:
+    if isinstance(one, Module):
+        return one
     if isinstance(one, ModuleType):
         one = next(iter(getattr(one, "__path__", ())), None) or getattr(one, "__file__", None) or one
     if not isinstance(one, str | os.PathLike):
         raise refuse("ship", f"{one!r} is neither a path nor a module with a file", "e.g. `ship=[my_module, 'lib']`")
-    return Path(one)
+    return Module(Path(one).name, Path(one))
