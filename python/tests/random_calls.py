@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import functools
 import importlib
+import importlib.util
 import linecache
 import logging
 import os
@@ -19,9 +20,23 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 import millgrid
-from random_lab import BLANK, DATA, GLOBALS, MODULES, OWN_FILES, READ_LATER, SAMPLES, TOKENS, Lab, Setup
+from random_lab import (
+    BLANK,
+    CONSTANT,
+    DATA,
+    GLOBALS,
+    IN_OPTIONS,
+    MODULES,
+    OWN_FILES,
+    READ_LATER,
+    SAMPLES,
+    TOKENS,
+    Lab,
+    Setup,
+)
 
 TIMEOUT = 300
 #: An episode has this many steps, and its own setups and executors.
@@ -36,15 +51,27 @@ AIMS = [
     ("submit", Setup(("small input",), "open", reuses=False)),
     ("executor_map", Setup(("project module",), "open", reuses=False)),
     ("submit", Setup(("cached attribute", "cached global"), "open", reuses=False)),
+    ("submit", Setup(("cached argument", "cached subclass", "deleted attribute"), "open", reuses=False)),
+    ("remote_submit", Setup(("initializer's argument", "initializer's global", "variable"), "open", reuses=False)),
+    ("submit", Setup(("config module",), "open", reuses=False)),
+    ("submit", Setup(("import path", "linked project"), "open", reuses=False)),
+    ("submit", Setup(("moved project",), "open", reuses=False)),
+    ("submit", Setup(("pruned project",), "open", reuses=False)),
+    ("remote_map", Setup(("mapped input",), "open", reuses=False)),
+    ("executor_map", Setup(("global", "scratch file"), "linecache", reuses=False)),
+    ("submit", Setup(("global", "seeding module"), "open", reuses=False)),
 ]
-AIMED_STEPS = 10
+AIMED_STEPS = 3
 
 Seen = dict[str, str]
 
 # The code that runs on workers.
 
-PLAIN = HIDDEN = ""
+PLAIN = HIDDEN = OF_ARGUMENT = FOR_INITIALIZER = ""
 LIBRARY = b""
+#: A module that was loaded by its path.
+CONFIG: Any = None
+LOADED: Seen = {}
 
 
 class Settings:
@@ -54,6 +81,38 @@ class Settings:
     @functools.cache
     def loaded_level(cls) -> str:
         return cls.level
+
+
+class Base:
+    level = ""
+    override = TOKENS[0]
+
+    @classmethod
+    @functools.cache
+    def loaded_level(cls) -> str:
+        return cls.level
+
+
+class Derived(Base):
+    pass
+
+
+class Overriding(Base):
+    pass
+
+
+@functools.cache
+def result_of(function: Callable[[], str]) -> str:
+    return function()
+
+
+def argument() -> str:
+    return OF_ARGUMENT
+
+
+def load(arguments: list[str]) -> None:
+    global LOADED
+    LOADED = {"initializer's global": FOR_INITIALIZER, "initializer's argument": arguments[0]}
 
 
 def decorated(function: Callable[[], str]) -> Callable[[], str]:
@@ -87,14 +146,32 @@ def look_at(subject: str, reader: str, sample: str) -> str:
         return read(reader, DATA[subject][1])
     if subject in MODULES:
         return str(importlib.import_module(MODULES[subject]).TOKEN)
-    if subject == "own output":
+    if subject in ("own output", "scratch file"):
         token = f"token-{sample}"
-        Path("written.txt").write_text(token)
-        Path("written.so").write_bytes(LIBRARY.replace(BLANK, token.encode()))
-        return read(reader, "written")
-    if subject == "cached global":
-        return model()
-    return Settings.loaded_level() if subject == "cached attribute" else PLAIN
+        stem = "written" if subject == "own output" else "scratch"
+        Path(f"{stem}.txt").write_text(token)
+        Path(f"{stem}.so").write_bytes(LIBRARY.replace(BLANK, token.encode()))
+        return read(reader, stem)
+    if subject == "seeding module":
+        return str(importlib.import_module("seeding").random.random())
+
+    ways: dict[str, Callable[[], str]] = {
+        "global": lambda: PLAIN,
+        "cached global": model,
+        "cached attribute": Settings.loaded_level,
+        "cached subclass": Derived.loaded_level,
+        "cached argument": lambda: result_of(argument),
+        "deleted attribute": lambda: Overriding.override,
+        "config module": lambda: CONFIG.TOKEN,
+        "variable": lambda: os.environ["TOKEN"],
+        "pruned project": lambda: f"token-{len(list(Path().glob('*.part')))}",
+    }
+    return ways[subject]() if subject in ways else LOADED[subject]
+
+
+def observe_config(sample: str) -> Seen:
+    """This function uses only modules, so a client may take it for a constant."""
+    return {"config module": CONFIG.TOKEN, "job": os.environ["MILLGRID_JOB_ID"]}
 
 
 def observe(subjects: tuple[str, ...], reader: str, sample: str) -> Seen:
@@ -121,6 +198,10 @@ class Batch:
     #: The task that was retried last.
     retried: int | None = None
 
+    @property
+    def is_sent_later(self) -> bool:
+        return self.way in ("submit", "remote submit")
+
 
 #: Starts a call or a task for each sample.
 Way = Callable[[Setup, list[str]], Batch]
@@ -140,39 +221,57 @@ class Warnings(logging.Handler):
 
 class User:
     def __init__(self, seed: int, *, with_wheels: bool) -> None:
-        global LIBRARY
+        global LIBRARY, CONFIG
         self.dice = random.Random(seed)
         self.with_wheels = with_wheels
         self.client = millgrid.Client()
         self.lab = Lab(self.client)
         LIBRARY = self.lab.library
+        Path("config.py").touch()
+        spec = importlib.util.spec_from_file_location("config", "config.py")
+        assert spec
+        CONFIG = importlib.util.module_from_spec(spec)
 
         self.warnings = Warnings()
         logging.getLogger("millgrid").addHandler(self.warnings)
         self.executors: dict[Setup, millgrid.GridExecutor] = {}
+        #: The tokens when each executor was made.
+        self.copied: dict[Setup, Seen] = {}
+        self.remotes: dict[Setup, millgrid.RemoteFunction[..., Seen]] = {}
         self.unread: list[Batch] = []
         self.finished: list[Batch] = []
         self.faults: Counter[str] = Counter()
         self.counts: Counter[str] = Counter()
-        #: The subjects that a warning may name, and whether one may name `fresh=`.
+        #: The subjects that a warning of this episode may name, and whether one may name `fresh=`.
         self.raced: set[str] = set()
         self.may_share = False
 
-        for subject in {*DATA, *MODULES, *GLOBALS, *SAMPLES} - {"own input"}:
+        for subject in {*DATA, *MODULES, *GLOBALS, *IN_OPTIONS, *SAMPLES, "pruned project"} - {"own input"}:
             self.set(subject, TOKENS[0])
         for sample, token in zip(SAMPLES, TOKENS, strict=False):
             self.set(sample, token)
 
     def run(self, steps: int) -> None:
         for way, setup in AIMS:
+            self.aim(getattr(self, way), setup)
             self.episode({setup: [getattr(self, way)]}, AIMED_STEPS)
 
-        ways = [self.submit, self.submit, self.executor_map, self.remote_map, self.flow, self.command]
+        ways = [self.submit, self.remote_submit, self.executor_map, self.remote_map, self.flow, self.command]
         for _ in range(steps // EPISODE_STEPS):
             setups = [Setup.draw(self.dice, with_wheels=self.with_wheels) for _ in range(EPISODE_SETUPS)]
             # Each setup has only two ways, since most shortcuts need a repetition.
             self.episode({setup: self.dice.sample(ways, 2) for setup in setups}, EPISODE_STEPS)
-        self.check_warnings()
+
+    def aim(self, way: Way, setup: Setup) -> None:
+        """Changes every subject right after a start, twice. Shortcuts need a repetition, and late reads a race."""
+        for token in TOKENS[3], TOKENS[0], None:
+            batch = way(setup, list(SAMPLES))
+            self.unread.append(batch)
+            for subject in setup.subjects:
+                if token and subject not in CONSTANT:
+                    self.change(SAMPLES[0] if subject == "own input" else subject, token)
+            if batch in self.unread:
+                self.check(batch)
 
     def episode(self, ways: Mapping[Setup, Sequence[Way]], steps: int) -> None:
         earlier: list[tuple[Way, Setup, Seen]] = []
@@ -196,7 +295,9 @@ class User:
             self.check(self.unread[0])
         while self.executors:
             self.executors.popitem()[1].shutdown()
+        self.remotes.clear()
         self.finished.clear()
+        self.check_warnings()
 
     def start(self, way: Way, setup: Setup) -> None:
         if len(self.unread) >= MAX_UNREAD:
@@ -217,7 +318,7 @@ class User:
     # Edits
 
     def edit(self, setup: Setup) -> None:
-        subject = self.dice.choice([subject for subject in setup.subjects if subject != "own output"])
+        subject = self.dice.choice([subject for subject in setup.subjects if subject not in CONSTANT])
         if subject == "own input":
             subject = self.dice.choice(SAMPLES)
         self.change(subject, self.dice.choice([token for token in TOKENS if token != self.lab.tokens[subject]]))
@@ -227,16 +328,20 @@ class User:
             # A task reads it when it starts, which the model can't know.
             for batch in [batch for batch in self.unread if subject in batch.setup.subjects]:
                 self.check(batch)
+        if subject == "moved project":
+            # A directory that is moved away and back while a file is opened leaves no trace.
+            for batch in [batch for batch in self.unread if subject in batch.edited and batch.is_sent_later]:
+                self.check(batch)
 
         print(f"edit: {subject} = {token}")
         self.set(subject, token)
         for batch in self.unread:
             batch.edited.add(subject)
-            if batch.way == "submit":
+            if batch.is_sent_later:
                 self.raced.add(subject)
 
     def set(self, subject: str, token: str) -> None:
-        global PLAIN, HIDDEN
+        global PLAIN, HIDDEN, OF_ARGUMENT, FOR_INITIALIZER
         self.lab.write(subject, token)
         if subject == "global":
             PLAIN = token
@@ -244,22 +349,42 @@ class User:
             HIDDEN = token
         elif subject == "cached attribute":
             Settings.level = token
+        elif subject == "cached subclass":
+            Derived.level = token
+        elif subject == "cached argument":
+            OF_ARGUMENT = token
+        elif subject == "initializer's global":
+            FOR_INITIALIZER = token
+        elif subject == "config module":
+            CONFIG.TOKEN = token
+        elif subject == "deleted attribute":
+            Overriding.override = token
+            if token == Base.override:
+                del Overriding.override
 
     # The ways to start work
 
     def submit(self, setup: Setup, samples: list[str]) -> Batch:
         futures = [self.executor(setup).submit(function_of(setup), sample) for sample in samples]
-        return Batch("submit", setup, self.model(setup, samples), lambda: [one.result(TIMEOUT) for one in futures])
+        expected = [{**seen, **self.copied[setup]} for seen in self.model(setup, samples)]
+        return Batch("submit", setup, expected, lambda: [one.result(TIMEOUT) for one in futures])
+
+    def remote_submit(self, setup: Setup, samples: list[str]) -> Batch:
+        self.may_share = self.may_share or setup.shares_own_files
+        futures = [self.remote(setup).submit(sample) for sample in samples]
+        expected = self.model(setup, samples)
+        return Batch("remote submit", setup, expected, lambda: [one.result(TIMEOUT) for one in futures])
 
     def executor_map(self, setup: Setup, samples: list[str]) -> Batch:
         at_start = {sample: self.lab.expected(setup.subjects, sample) for sample in samples}
         expected: list[Seen] = []
 
         def items() -> Iterator[str]:
-            for sample in samples * 2:
+            # Only many calls share a task.
+            for sample in samples * (6 if "scratch file" in setup.subjects else 2):
                 # A call's own input counts from when the map takes its item.
                 own = {"own input": self.lab.tokens[sample]} if "own input" in setup.subjects else {}
-                expected.append({**at_start[sample], **own})
+                expected.append({**at_start[sample], **self.copied[setup], **own})
                 yield sample
 
         buffersize = self.dice.choice([None, 1, 2])
@@ -267,15 +392,26 @@ class User:
         return Batch("executor map", setup, expected, lambda: list(results))
 
     def remote_map(self, setup: Setup, samples: list[str]) -> Batch:
-        calls = self.remote(setup).map(samples)
-        return Batch("remote map", setup, self.model(setup, samples), lambda: calls.results(TIMEOUT), calls)
+        expected: list[Seen] = []
+        calls = self.remote(setup).map(self.rewriting(setup, samples, expected))
+        return Batch("remote map", setup, expected, lambda: calls.results(TIMEOUT), calls)
 
     def flow(self, setup: Setup, samples: list[str]) -> Batch:
         with self.client.flow("random") as flow:
-            gathered: millgrid.FlowCall[list[Seen]] = flow.submit(list, flow.map(self.remote(setup), samples))
-            expected = self.model(setup, samples)
+            expected: list[Seen] = []
+            calls = flow.map(self.remote(setup), self.rewriting(setup, samples, expected))
+            gathered: millgrid.FlowCall[list[Seen]] = flow.submit(list, calls)
             self.edit(Setup(tuple(one for one in setup.subjects if one != "remote input"), setup.reader, setup.reuses))
         return Batch("flow", setup, expected, lambda: gathered.result(TIMEOUT))
+
+    def rewriting(self, setup: Setup, samples: list[str], expected: list[Seen]) -> Iterator[str]:
+        """The items of a map, which may rewrite a call's own input just before. Adds the model's answer for each."""
+        rewrites = "own input" in setup.subjects and self.dice.random() < 0.5
+        for sample in samples * (2 if rewrites else 1):
+            if rewrites:
+                self.change(sample, self.dice.choice(TOKENS))
+            expected.append(self.lab.expected(setup.subjects, sample))
+            yield sample
 
     def command(self, setup: Setup, samples: list[str]) -> Batch:
         subjects = tuple(subject for subject in setup.subjects if subject in DATA)
@@ -295,12 +431,16 @@ class User:
 
     def executor(self, setup: Setup) -> millgrid.GridExecutor:
         if setup not in self.executors:
-            self.executors[setup] = self.client.executor(**self.lab.call_options(setup))
+            self.executors[setup] = self.client.executor(**self.lab.call_options(setup, load))
+            self.copied[setup] = {one: self.lab.tokens[one] for one in setup.subjects if one in IN_OPTIONS}
             self.may_share = self.may_share or setup.shares_own_files
         return self.executors[setup]
 
     def remote(self, setup: Setup) -> millgrid.RemoteFunction[..., Seen]:
-        return millgrid.remote(client=self.client, **self.lab.call_options(setup))(function_of(setup))
+        if setup not in self.remotes:
+            decorator = millgrid.remote(client=self.client, **self.lab.call_options(setup, load))
+            self.remotes[setup] = decorator(function_of(setup))
+        return self.remotes[setup]
 
     def model(self, setup: Setup, samples: list[str]) -> list[Seen]:
         return [self.lab.expected(setup.subjects, sample) for sample in samples]
@@ -348,15 +488,18 @@ class User:
         try:
             results = batch.results()
         except Exception as error:
-            is_raced = batch.way == "submit" and batch.edited & READ_LATER.keys()
-            if not (is_raced and "changed during its upload" in str(error)):
+            is_raced = batch.is_sent_later and batch.edited & READ_LATER.keys()
+            # A moved directory is missing for a moment.
+            if not (is_raced and re.search("changed during its upload|parent/src", str(error))):
                 self.fault(batch, "error", repr(error))
             return
 
         for index, (seen, expected) in enumerate(zip(results, batch.expected, strict=True)):
             self.counts["results"] += 1
             for subject in expected:
-                if seen[subject] != expected[subject] and not self.was_warned(batch, subject):
+                if seen[subject] != expected[subject] and not self.was_warned(
+                    batch, subject, is_less=seen[subject] < expected[subject]
+                ):
                     self.fault(batch, subject, f"call {index} saw {seen[subject]!r} for {expected[subject]!r}")
 
         if batch.job:
@@ -365,14 +508,21 @@ class User:
                 self.fault(batch, "retry", f"task {batch.retried} didn't run")
             self.finished.append(batch)
 
-    def was_warned(self, batch: Batch, subject: str) -> bool:
+    def was_warned(self, batch: Batch, subject: str, *, is_less: bool) -> bool:
         """Whether the rules allow another answer than the model's, and a warning has named the cause."""
         if subject in OWN_FILES:
-            is_kept = batch.way in ("submit", "executor map") and batch.setup.shares_own_files
+            is_kept = (batch.is_sent_later or batch.way == "executor map") and batch.setup.shares_own_files
             is_excused = is_kept and batch.setup.reader != "open" and self.warnings.mention("fresh=")
+        elif subject == "seeding module":
+            is_excused = self.warnings.mention("`seeding`", "seed in the call")
+        elif not (batch.is_sent_later and subject in batch.edited and subject in READ_LATER):
+            is_excused = False
+        elif subject == "mapped input" and self.warnings.mention("mapped for writing"):
+            is_excused = True
         else:
-            is_raced = batch.way == "submit" and subject in batch.edited and subject in READ_LATER
-            is_excused = is_raced and self.warnings.mention("changed after", READ_LATER[subject])
+            # For a deleted file, a warning names the directory.
+            name = "pruned`" if subject == "pruned project" and is_less else READ_LATER[subject]
+            is_excused = any(self.warnings.mention("changed after", word) for word in (name, " more ", "no further"))
         self.counts["warned"] += is_excused
         return is_excused
 
@@ -388,8 +538,14 @@ class User:
         if self.warnings.mention("fresh=") and not self.may_share:
             self.faults["needless warning, fresh="] += 1
 
+        # The next episode has other executors, which warn anew.
+        self.raced.clear()
+        self.warnings.texts = [text for text in self.warnings.texts if "changed after" not in text]
+
 
 def function_of(setup: Setup) -> Callable[[str], Seen]:
+    if setup.subjects == ("config module",):
+        return observe_config
     return functools.partial(observe, setup.subjects, setup.reader)
 
 

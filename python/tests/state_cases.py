@@ -12,7 +12,7 @@ import threading
 import time
 from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import millgrid
@@ -74,6 +74,58 @@ through_class = functools.cache(lambda: (Settings.path, os.urandom(8)))
 def load_all():
     CUT
     return [through_decorator(), through_table(), hidden(), Settings.method(), through_class()]
+"""
+LIBRARY = """
+import functools, os
+
+result_of = functools.cache(lambda function: (function(), os.urandom(8)))
+
+class Base:
+    @classmethod
+    @functools.cache
+    def method(cls):
+        return cls.path, os.urandom(8)
+"""
+KEYED = """
+import dataclasses, functools, os, library
+
+PATH = "a"
+CUT = 0
+
+def read():
+    return PATH
+
+@dataclasses.dataclass(frozen=True)
+class Reader:
+    def __call__(self):
+        return PATH
+
+BOUND = functools.partial(read)
+result_of = functools.lru_cache(8)(lambda function: (function(), os.urandom(8)))
+of_instance = functools.cache(lambda reader: (reader(), os.urandom(8)))
+of_keyword = functools.cache(lambda readers: (readers[0](), os.urandom(8)))
+
+class Base:
+    @classmethod
+    @functools.cache
+    def method(cls):
+        return cls.path, os.urandom(8)
+
+    @staticmethod
+    @functools.cache
+    def of_registry():
+        return Base.__subclasses__()[0].path, os.urandom(8)
+
+class Derived(Base):
+    path = "a"
+
+class Imported(library.Base):
+    path = "a"
+
+def load_all():
+    CUT
+    by_keys = [result_of(read), of_instance(Reader()), of_keyword(readers=(BOUND,)), library.result_of(read)]
+    return [*by_keys, Derived.method(), Base.of_registry(), Imported.method()]
 """
 
 
@@ -289,6 +341,67 @@ def reached_caches() -> None:
             third = ex.submit(cells["load_all"]).result()
             assert [path for path, _ in third] == ["b", "b", "b", "c", "c"]
             assert third[:3] == second[:3]
+
+
+def keyed_caches() -> None:
+    Path("library.py").write_text(LIBRARY)
+    sys.path.insert(0, os.getcwd())
+    cells: dict[str, Any] = {"__name__": "__main__"}
+    exec(KEYED, cells)
+
+    with client.executor() as ex:
+        first = ex.submit(cells["load_all"]).result()
+        exec("CUT = 1\nclass Unused(Base): pass\nCUT = Unused", cells)
+        assert ex.submit(cells["load_all"]).result() == first
+
+        exec("PATH = 'b'", cells)
+        second = ex.submit(cells["load_all"]).result()
+        assert [path for path, _ in second] == list("bbbbaaa")
+        assert second[4:] == first[4:]
+
+        exec("Derived.path = Imported.path = 'c'", cells)
+        assert [path for path, _ in ex.submit(cells["load_all"]).result()] == list("bbbbccc")
+
+
+def deletions() -> None:
+    cells: dict[str, Any] = {"__name__": "__main__", "functools": functools}
+    exec("class Base: size = 1\nclass Derived(Base): size = 2\nRATE = 3", cells)
+    exec("size = functools.cache(lambda: Derived.size)", cells)
+
+    with client.executor() as ex:
+        assert ex.submit(eval("lambda: (size(), RATE)", cells)).result() == (2, 3)
+        exec("del Derived.size, RATE", cells)
+        assert ex.submit(eval("lambda: size()", cells)).result() == 1
+        assert isinstance(ex.submit(eval("lambda: RATE", cells)).exception(), NameError)
+
+
+def config_modules() -> None:
+    cells: dict[str, Any] = {"__name__": "__main__", "functools": functools, "os": os, "config": ModuleType("config")}
+    exec("model = functools.cache(lambda: (config.RATE, os.urandom(8)))", cells)
+    predict = eval("lambda: (CUT, model())[1]", cells)
+
+    with client.executor() as ex:
+        exec("config.RATE = CUT = 1", cells)
+        first = ex.submit(predict).result()
+        exec("CUT = 2", cells)
+        assert ex.submit(predict).result() == first
+        exec("config.RATE = 2", cells)
+        assert ex.submit(predict).result()[0] == 2
+
+
+def changing_initializers() -> None:
+    global THRESHOLD
+
+    def note() -> None:
+        global MODEL
+        MODEL = THRESHOLD, os.urandom(8)
+
+    remote = millgrid.remote(initializer=note, max_running=1)(lambda: MODEL)
+    with client.executor(initializer=note) as ex:
+        for THRESHOLD in 1, 2:
+            (model,) = {remote.submit().result() for _ in range(3)}
+            assert model[0] == THRESHOLD
+            assert ex.submit(lambda: MODEL).result()[0] == 0
 
 
 def edited_modules() -> None:

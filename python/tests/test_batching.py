@@ -11,6 +11,8 @@ import pytest
 from calls import add, wait_for
 from millgrid._api.executors import calls, chunks
 from millgrid._calls import payload
+from millgrid._calls.call_setup import CallSetup
+from millgrid._calls.options import FixedOptions
 
 
 def until(condition: Callable[[], object]) -> None:
@@ -44,7 +46,7 @@ def test_instant_calls_share_tasks_after_a_wait_in_the_queue(
 
 
 def test_probes_double_slowly_in_the_queue_and_quickly_once_one_has_run_long() -> None:
-    line = calls.Line(payload.Snapshot.of(add), 0, "add")
+    line = calls.Line(payload.Snapshot.of(add), CallSetup(FixedOptions.of({}), None, "", ()), 0, "add")
     line.calls.extend(calls.Call(calls.GridFuture(), b"") for _ in range(600))
     job = calls.Job(line, [])
 

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import linecache
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import millgrid
+import numpy
 import pytest
+from millgrid._ship import archives
 
 
 @pytest.fixture(autouse=True)
@@ -65,18 +68,138 @@ def test_only_a_change_after_a_submit_warns_and_only_once(
     assert "project` changed after" in caplog.text
 
 
-def test_pointing_the_projects_link_elsewhere_is_a_change(
+@pytest.mark.parametrize("option", ["ship", "modules", "inputs"])
+def test_a_call_gets_what_a_link_led_to_at_its_submit(
+    client: millgrid.Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, option: str
+) -> None:
+    for name in "ab":
+        Path(f"{name}/src").mkdir(parents=True)
+        Path(f"{name}/src/linked.py").write_text(f"NAME = {name!r}")
+        for package in name, f"{name}/src":
+            Path(package, "__init__.py").touch()
+    monkeypatch.syspath_prepend(os.path.abspath("current/src"))
+    options: dict[str, Any] = {"ship": ["current"]} if option == "modules" else {option: "current"}
+    module = "linked" if option == "ship" else "current.src.linked"
+
+    futures = []
+    with client.executor(**options) as ex, ex._changed:
+        for name in "ab":
+            Path("current").unlink(missing_ok=True)
+            Path("current").symlink_to(name)
+            futures.append(ex.submit(lambda: __import__(module, fromlist=["NAME"]).NAME))
+
+    assert [future.result() for future in futures] == ["a", "b"]
+    assert "changed after" not in caplog.text
+
+
+def test_a_renamed_parent_is_a_change(client: millgrid.Client, caplog: pytest.LogCaptureFixture) -> None:
+    for name in "project", "other":
+        Path(f"{name}/src").mkdir(parents=True)
+
+    with client.executor(ship="project/src") as ex, ex._changed:
+        ex.submit(int)
+        os.rename("project", "old")
+        os.rename("other", "project")
+    assert "src` changed after" in caplog.text
+
+
+def test_an_ignored_log_is_no_change_and_hides_no_deletion(
     client: millgrid.Client, caplog: pytest.LogCaptureFixture
 ) -> None:
-    Path("other").mkdir()
-    link = Path("current")
-    link.symlink_to("project")
+    Path("project/.millgridignore").write_text("*.log")
+    Path("project/in.txt").touch()
 
-    with client.executor(ship=link) as ex, ex._changed:
-        ex.submit(int)
-        link.unlink()
-        link.symlink_to("other")
-    assert "current` changed after" in caplog.text
+    with client.executor(ship="project") as ex:
+        with ex._changed:
+            future = ex.submit(int)
+            Path("project/first.log").touch()
+        future.result()
+        assert "changed after" not in caplog.text
+
+        with ex._changed:
+            ex.submit(int)
+            Path("project/in.txt").unlink()
+            Path("project/second.log").touch()
+    assert "project` changed after" in caplog.text
+
+
+def map_of(
+    client: millgrid.Client, way: str, remote: millgrid.RemoteFunction[..., Any], items: Any, **options: Any
+) -> Any:
+    if way == "map":
+        return remote.map(items, **options).results(120)
+    with client.flow("items") as flow:
+        step = flow.map(remote, items, **options)
+    return step.results(120)
+
+
+@pytest.mark.parametrize("way", ["map", "flow"])
+@pytest.mark.parametrize("source", ["{sample}.txt", "{index}.txt"])
+def test_a_map_reads_an_items_input_as_it_takes_the_item(client: millgrid.Client, way: str, source: str) -> None:
+    def items() -> Iterator[str]:
+        for index, text in enumerate("1213"):
+            file = Path(source.format(sample="a", index=index))
+            file.write_text(text)
+            yield "a"
+            file.unlink()
+
+    remote = millgrid.remote(client=client, inputs={"in.txt": source})(reader())
+    assert map_of(client, way, remote, items()) == list("1213")
+
+
+@pytest.mark.parametrize("way", ["map", "flow"])
+def test_a_generator_changes_neither_earlier_items_nor_the_common_part(client: millgrid.Client, way: str) -> None:
+    state = ["first"]
+    buffer = numpy.zeros(20_000)
+
+    def items() -> Iterator[Any]:
+        for number in range(3):
+            state[0] = "later"
+            Path("project/in.txt").write_text("later")
+            buffer[0] = number
+            yield buffer
+
+    Path("project/in.txt").write_text("first")
+    remote = millgrid.remote(client=client, ship="project")(lambda one: (one[0], state[0], Path("in.txt").read_text()))
+    assert map_of(client, way, remote, items(), chunksize=3) == [(number, "first", "first") for number in range(3)]
+
+
+def test_a_map_warns_only_of_a_large_input_that_changes_after_its_item(
+    client: millgrid.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    def items(names: str) -> Iterator[str]:
+        for number, name in enumerate(names):
+            Path(f"{name}.txt").write_text(f"{number}" + "\n" * (1 << 20))
+            yield name
+
+    remote = millgrid.remote(client=client, inputs={"in.txt": "{sample}.txt"})(reader())
+    assert remote.map(items("abc")).results(120) == list("012")
+    assert "changed after" not in caplog.text
+
+    remote.map(items("dd")).wait(120)
+    assert "d.txt` changed after" in caplog.text
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_a_write_through_a_mapping_reaches_the_next_map(
+    client: millgrid.Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, is_large: bool
+) -> None:
+    monkeypatch.setattr(archives, "_is_settled", lambda _: True)
+    if is_large:
+        monkeypatch.setattr(archives, "MIN_KNOWN_BYTES", 1 << 20)
+    else:
+        # As if another process had the mapping.
+        monkeypatch.setattr(archives, "mapped", SimpleNamespace(inodes=frozenset))
+
+    mapping = numpy.memmap("in.bin", "u1", "w+", shape=2 << 20)
+    remote = millgrid.remote(client=client, inputs=["in.bin"])(lambda _: Path("in.bin").read_bytes()[0])
+    for number in 1, 2:
+        mapping[0] = number
+        assert remote.map([0]).results(120) == [number]
+
+    assert "mapped" not in caplog.text.replace(os.getcwd(), "")
+    assert remote.submit(0).result(120) == 2
+    assert "in.bin` is mapped for writing" in caplog.text
 
 
 def test_an_index_that_is_not_the_argument_warns(client: millgrid.Client) -> None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import millgrid
 import pytest
@@ -47,6 +49,10 @@ def grid(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevGrid]:
         ("filled_in_place", ""),
         ("notebook_cells", ""),
         ("reached_caches", ""),
+        ("keyed_caches", ""),
+        ("deletions", ""),
+        ("config_modules", ""),
+        ("changing_initializers", "the initializer, its arguments or a global"),
         ("edited_modules", "has changed"),
         ("paths_into_caches", ""),
         ("flagged_files", "wrote `download`"),
@@ -71,3 +77,14 @@ def test_an_inline_initializer_runs_once(monkeypatch: pytest.MonkeyPatch) -> Non
 
     assert function.map(range(2)).results() == [[7], [7]]
     assert function.submit(0).result() == [7]
+
+
+def test_an_inline_initializer_runs_again_after_a_change(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("millgrid._connection._default.is_inline", lambda: True)
+    cells: dict[str, Any] = {"__name__": "__main__", "os": os, "threading": threading, "STATE": {}, "RATE": 1}
+    exec("def load(): STATE.update(lock=threading.Lock(), model=(RATE, os.urandom(8)))", cells)
+    function = millgrid.remote(initializer=cells["load"])(lambda: cells["STATE"]["model"])
+
+    assert function.submit().result() == function.submit().result()
+    cells["RATE"] = 2
+    assert function.submit().result()[0] == 2

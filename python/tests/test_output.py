@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -37,16 +39,20 @@ def test_logs_and_explain_show_a_call_without_its_frames(client: millgrid.DevCli
     assert command_line(client, "logs", "--stdout", str(calls.id)).stdout.startswith("0 raised gA")
 
 
+def in_one_task(executor: millgrid.GridExecutor, function: Callable[[str], Any], texts: list[str]) -> list[Any]:
+    calls = [executor._call(executor._options, "call", (text,), {}) for text in texts]
+    snapshot, setup, _ = executor._common_part(function)
+    return executor._enqueue(snapshot, setup, len(calls), calls, snapshot.name)
+
+
 def test_a_future_has_the_lines_of_its_own_call(client: millgrid.Client) -> None:
     with client.executor() as executor:
         assert list(executor.submit(train, 1).logs(follow=True)) == ["seed 1\n"]
-        calls = [executor._call(print, args, {"end": ""}) for args in (("a\n",), (), ("b\nc",), ())]
-        futures = executor._enqueue(executor._snapshot(print), len(calls), calls)
-    assert len({call.task for call in calls}) == 1
+        futures = in_one_task(executor, functools.partial(print, end=""), ["a\n", "", "b\nc", ""])
+    assert len({(future.job_id, future.task_index) for future in futures}) == 1
     assert [list(future.logs()) for future in futures] == [["a\n"], [], ["b\n", "c"], []]
     with client.executor() as executor:
-        calls = [executor._call(os.system, (command,), {}) for command in ("echo a", "echo b")]
-        futures = executor._enqueue(executor._snapshot(os.system), len(calls), calls)
+        futures = in_one_task(executor, os.system, ["echo a", "echo b"])
     assert list(futures[1].logs()) == ["a\n", "b\n"], "lines of unknown origin are not withheld"
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import subprocess
 import sys
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import millgrid
 import pytest
+from random_lab import EXEMPT_OPTIONS, IN_OPTIONS, Lab, Setup
 
 #: The first seed of the long run.
 FIRST_SEED = int(os.environ.get("MILLGRID_TEST_SEED", "100"))
@@ -23,6 +25,23 @@ def run(client: millgrid.DevClient, folder: Path, *arguments: object) -> None:
 
 def test_every_result_is_the_models(client: millgrid.DevClient, tmp_path: Path) -> None:
     run(client, tmp_path, 2, 24)
+
+
+def test_every_option_is_a_subject_or_exempt(
+    client: millgrid.DevClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    setup = Setup(("project file", "own output", "scratch file", *IN_OPTIONS), "open", reuses=True)
+    tried = set(Lab(client).call_options(setup, print))
+    exempt = {name for names in EXEMPT_OPTIONS.values() for name in names.split()}
+
+    parameters = [
+        one for way in (millgrid.remote, client.executor) for one in inspect.signature(way).parameters.values()
+    ]
+    options = {*millgrid.CallOptions.__annotations__, *(one.name for one in parameters if one.kind == one.KEYWORD_ONLY)}
+
+    assert options - tried == exempt
 
 
 @pytest.mark.soak
