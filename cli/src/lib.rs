@@ -98,13 +98,13 @@ enum Verb {
   millgrid table 42
   millgrid table 42 --sort state -o csv")]
     Table(job::fetch::printed_table::Args),
-    /// Hold, release, change, remove or export jobs, and fetch their outputs
+    /// Manage submitted jobs, with their outputs, events and reports
     #[command(subcommand)]
     Job(job::Verb),
-    /// Run a command or a shell inside a running task, or forward its port
+    /// Inspect a task's processes (ps) and usage, run a command in it (exec), or forward its port
     #[command(subcommand)]
     Task(commands::task::Verb),
-    /// Run jobs at the times of a cron expression
+    /// Manage schedules, which run jobs at the times of a cron expression
     #[command(subcommand)]
     Schedule(commands::schedule::Verb),
     /// Report progress from inside a task
@@ -123,7 +123,7 @@ enum Verb {
     /// Load finished jobs into the accounting database
     #[command(subcommand)]
     Accounting(commands::accounting::Verb),
-    /// List, drain and cordon workers
+    /// List, drain, cordon and uncordon workers
     #[command(subcommand)]
     Worker(worker::Verb),
     /// Manage and simulate autoscaling pools
@@ -161,7 +161,7 @@ enum Verb {
     Config(commands::config::Verb),
     /// Run a complete grid on this machine
     Dev(Box<dev::Args>),
-    /// Create, upgrade and delete a grid on AWS
+    /// Manage a grid on AWS, from its creation to its deletion
     #[command(subcommand)]
     Aws(installer::Verb),
     /// Run programs that use the AWS Batch API against the grid

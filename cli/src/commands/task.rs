@@ -1,4 +1,4 @@
-//! `millgrid task exec`: a command or a shell beside a running task.
+//! The verbs of `millgrid task`, and `task exec`: a command or a shell beside a running task.
 
 pub mod attach;
 pub mod forward;
@@ -56,13 +56,16 @@ const SHELL: [&str; 3] = [
 
 /// The verbs of task.
 #[derive(Debug, Clone, clap::Subcommand)]
-#[command(before_help = "Examples:\n  millgrid task exec 42.7 -- bash")]
+#[command(before_help = "Examples:
+  millgrid task exec 42.7 -- bash
+  millgrid task ps 42.7
+  millgrid task usage 42.7")]
 pub enum Verb {
     /// Run a command with a running task's user, sandbox, limits, environment and directory, and exit with its exit code
     Exec(Exec),
     /// Make a port on which a running task listens available on this machine, and print the local address
     Forward(forward::Args),
-    /// Show what a running task's processes wait for, their files and connections, and the stacks of Python calls
+    /// Show what a running task's processes wait for, their files and connections, and their Python stacks
     Ps(ps::Args),
     /// Show a task's use of CPUs, memory, disks and GPUs over time
     Usage(usage::Args),

@@ -19,7 +19,7 @@ pub struct Group {
 pub struct Row {
     /// The commands' names, separated by `, `.
     pub names: &'static str,
-    purpose: &'static str,
+    pub purpose: &'static str,
 }
 
 const fn row(names: &'static str, purpose: &'static str) -> Row {
@@ -43,9 +43,9 @@ pub const GROUPS: &[Group] = &[
             row("retry", "Run tasks again, with new code or resources if needed"),
             row("fetch, table", "Download a job's results; compare its metrics"),
             row("top, ui", "Watch the grid in a terminal, or in your browser"),
-            row("job", "Hold, release, change, remove or export jobs"),
-            row("task", "Open a shell in a running task, or forward its port"),
-            row("schedule", "Run jobs at the times of a cron expression"),
+            row("job", "Manage submitted jobs, their events and reports"),
+            row("task", "Inspect a task (ps, usage) or enter it (exec, forward)"),
+            row("schedule", "Manage jobs that run at the times of a cron expression"),
             row("cp, folders, storage", "Copy files to and from S3; show prefixes and quotas"),
             row("progress, notify", "Report progress or a message from inside a task"),
         ],
@@ -54,7 +54,7 @@ pub const GROUPS: &[Group] = &[
         heading: "Start or join a grid",
         rows: &[
             row("dev", "Run a complete grid on this machine"),
-            row("aws", "Create, upgrade and delete a grid on AWS"),
+            row("aws", "Manage a grid on AWS, from creation to deletion"),
             row("login, logout, whoami", "Log in or out; show your identity and roles"),
             row("context, config", "Switch between grids; show your settings"),
             row("doctor, support-bundle", "Check the grid; collect facts for a bug report"),

@@ -38,6 +38,11 @@ fn paths(path: &str, parent: &Command) -> Vec<String> {
     found
 }
 
+fn command_at<'c>(root: &'c Command, path: &str) -> &'c Command {
+    let names = path.split(' ').skip(1);
+    names.fold(root, |parent, name| parent.find_subcommand(name).unwrap())
+}
+
 #[test]
 fn every_command_is_in_exactly_one_group() {
     let root = Cli::command();
@@ -49,6 +54,67 @@ fn every_command_is_in_exactly_one_group() {
     grouped.sort_unstable();
 
     assert_eq!(grouped, commands, "update `GROUPS`");
+}
+
+/// The subcommands that a description leaves out, although it names others. `Manage` covers all, and listing is implied.
+fn omitted<'c>(description: &str, command: &'c Command) -> Vec<&'c str> {
+    let description = description.to_lowercase();
+    let is_separator = |letter: char| !letter.is_alphanumeric() && letter != '-';
+    let words: Vec<&str> = description.split(is_separator).collect();
+
+    let names = visible(command).map(Command::get_name);
+    let (named, others): (Vec<&str>, Vec<&str>) = names
+        .filter(|name| !matches!(*name, "ls" | "show"))
+        .partition(|name| words.contains(name));
+
+    if named.is_empty() || words[0] == "manage" {
+        return Vec::new();
+    }
+    others
+}
+
+#[test]
+fn a_description_that_names_one_subcommand_names_all() {
+    let root = Cli::command();
+    let mut descriptions = Vec::new();
+
+    for row in GROUPS.iter().flat_map(|group| group.rows) {
+        for name in row.names.split(", ") {
+            descriptions.push((root.find_subcommand(name).unwrap(), row.purpose.to_owned()));
+        }
+    }
+    for path in paths("millgrid", &root) {
+        let command = command_at(&root, &path);
+        descriptions.extend(
+            command
+                .get_about()
+                .map(|about| (command, about.to_string())),
+        );
+    }
+
+    let wrong: Vec<_> = descriptions
+        .iter()
+        .map(|(command, description)| (description, omitted(description, command)))
+        .filter(|(_, names)| !names.is_empty())
+        .collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn every_help_screen_lists_all_subcommands() {
+    let root = Cli::command();
+
+    for flag in ["-h", "--help"] {
+        let mut prepared = prepare(root.clone(), &[flag.to_owned()]);
+        for path in paths("millgrid", &root) {
+            for subcommand in visible(command_at(&root, &path)) {
+                let words = path.split(' ').chain([flag]);
+                let help = prepared.try_get_matches_from_mut(words).unwrap_err();
+                let line = format!("\n  {} ", subcommand.get_name());
+                assert!(help.to_string().contains(&line), "{path} {flag}: {help}");
+            }
+        }
+    }
 }
 
 #[test]
@@ -94,9 +160,7 @@ fn every_example_is_printed_as_written_however_narrow_the_terminal() {
     let mut prepared = prepare(root.clone(), &["--help".to_owned()]);
 
     for path in paths("millgrid", &root) {
-        let names = path.split(' ').skip(1);
-        let command = names.fold(&root, |parent, name| parent.find_subcommand(name).unwrap());
-        let Some(examples) = command.get_before_help() else {
+        let Some(examples) = command_at(&root, &path).get_before_help() else {
             continue;
         };
 
