@@ -15,6 +15,9 @@ use crate::{
     timing::{self, DETAIL_BYTES},
 };
 
+/// No advice reads the load of a shorter attempt, so its runnable threads would only take space in the state.
+const MIN_LOAD_MS: u64 = 1_000;
+
 /// Whether the logs of an attempt that is over are still uploaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogRetention {
@@ -412,9 +415,10 @@ fn end_of_process(exit: Exit, kill: Option<Cause>) -> Ended {
     };
 
     // The agent adds the phases, which it times.
+    let has_load = exit.run_ms >= MIN_LOAD_MS;
     let profile = AttemptProfile {
         disk_wait_percent: exit.disk_wait_percent,
-        runnable_milli: exit.runnable_milli,
+        runnable_milli: if has_load { exit.runnable_milli } else { 0 },
         mapped_files_mib: exit.mapped_files_mib,
         ..AttemptProfile::default()
     };

@@ -4,7 +4,7 @@ use std::fs;
 
 /// The most threads of a task that one sample reads.
 const MAX_THREADS: usize = 512;
-/// Fewer samples say little. They take over a second, and up to 15 on a crowded worker.
+/// Fewer samples say little about a disk. They take over a second, and up to 15 on a crowded worker.
 const MIN_SAMPLES: u64 = 5;
 
 /// The sums over the samples of a task.
@@ -41,18 +41,19 @@ impl Waits {
     }
 
     pub fn disk_percent(self) -> u32 {
+        if self.samples < MIN_SAMPLES {
+            return 0;
+        }
         self.mean(self.disk_samples * 100)
     }
 
+    /// One sample is enough: an overloaded worker takes few, and without this figure its tasks would seem idle.
     pub fn runnable_milli(self) -> u32 {
         self.mean(self.runnable_threads * 1_000)
     }
 
     fn mean(self, sum: u64) -> u32 {
-        if self.samples < MIN_SAMPLES {
-            return 0;
-        }
-        (sum / self.samples) as u32
+        (sum / self.samples.max(1)) as u32
     }
 }
 
@@ -71,10 +72,9 @@ mod tests {
     #[test]
     fn a_thread_that_samples_itself_is_runnable() {
         let mut waits = Waits::default();
-        for _ in 0..MIN_SAMPLES {
-            assert_eq!(waits.runnable_milli(), 0);
-            waits.include(Waits::sample([std::process::id() as i32].into_iter()));
-        }
+        assert_eq!(waits.runnable_milli(), 0);
+
+        waits.include(Waits::sample([std::process::id() as i32].into_iter()));
 
         assert!(waits.runnable_milli() >= 1_000, "{waits:?}");
         assert_eq!(waits.disk_percent(), 0);

@@ -21,6 +21,8 @@ pub(super) struct SizeTally {
     size: TaskSize,
     /// The highest sum of a task's peak and its mapped files.
     needed_mib: u64,
+    /// The highest mean of a task's threads that ran or waited for a CPU. On an overloaded worker it exceeds the load.
+    runnable_milli: u64,
     ran_out_of_time: bool,
     /// Some tasks are unfinished or unread, or it isn't known which of their alternatives they got.
     is_inconclusive: bool,
@@ -93,6 +95,9 @@ impl SizeTally {
         if attempt.run_ms >= MIN_LOAD_MS {
             let load_milli = attempt.cpu_ms.saturating_mul(1_000) / attempt.run_ms;
             self.size.used_cpu_milli = self.size.used_cpu_milli.max(Some(load_milli));
+            self.runnable_milli = self
+                .runnable_milli
+                .max(attempt.profile.runnable_milli.into());
         }
     }
 
@@ -105,8 +110,9 @@ impl SizeTally {
 
         // The CPUs of a task with GPUs feed them, and the GPUs have their own advice.
         let load = self.size.used_cpu_milli.filter(|_| asked.gpus == 0);
-        let cpu_milli = match load {
-            Some(load) if !self.ran_out_of_time => cpu_milli_for(load).min(asked.cpu_milli),
+        let demand = load.map(|load| load.max(self.runnable_milli));
+        let cpu_milli = match demand {
+            Some(demand) if !self.ran_out_of_time => cpu_milli_for(demand).min(asked.cpu_milli),
             _ => asked.cpu_milli,
         };
         let saves_cpus = falls_by_a_fifth(asked.cpu_milli, cpu_milli);
@@ -278,6 +284,16 @@ mod tests {
             |tally| tally.size.requested.get_or_insert_default().gpus = 1,
             (None, Some(7 * G)),
         );
+    }
+
+    #[test]
+    fn threads_that_waited_for_a_cpu_are_not_idle() {
+        for (runnable_milli, expected) in [(8_000, None), (2_000, Some(3_000)), (900, Some(1_000))]
+        {
+            let mut starved = tally((8_000, 0), (400, 1));
+            starved.runnable_milli = runnable_milli;
+            assert_eq!(advice(&starved).0, expected, "{runnable_milli}");
+        }
     }
 
     #[test]

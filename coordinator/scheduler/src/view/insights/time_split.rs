@@ -18,6 +18,8 @@ pub(super) struct TimeTally {
     split: TimeSplit,
     created_ms: i64,
     asked_cpu_milli: u64,
+    /// The part of the run time in which tasks waited for CPUs that they had asked for.
+    contention_ms: u64,
 }
 
 impl TimeTally {
@@ -26,6 +28,7 @@ impl TimeTally {
             split: TimeSplit::default(),
             created_ms: job.created_ms,
             asked_cpu_milli: job.settings.shape().cpu_milli,
+            contention_ms: 0,
         }
     }
 
@@ -55,6 +58,12 @@ impl TimeTally {
             profile.runnable_milli.into(),
             self.asked_cpu_milli,
         );
+        let contention_ms = contention_ms(
+            attempt.run_ms,
+            attempt.cpu_ms,
+            profile.runnable_milli.into(),
+            self.asked_cpu_milli,
+        );
 
         let split = &mut self.split;
         split.tasks += u64::from(is_first);
@@ -67,6 +76,7 @@ impl TimeTally {
             (&mut split.stage_out_ms, profile.stage_out_ms.into()),
             (&mut split.disk_wait_ms, disk_wait_ms),
             (&mut split.cpu_limit_ms, cpu_limit_ms),
+            (&mut self.contention_ms, contention_ms),
         ] {
             *sum = sum.saturating_add(ms);
         }
@@ -74,7 +84,7 @@ impl TimeTally {
 
     pub fn view(self) -> TimeSplit {
         TimeSplit {
-            bottlenecks: bottlenecks(&self.split),
+            bottlenecks: bottlenecks(&self.split, self.contention_ms),
             ..self.split
         }
     }
@@ -90,7 +100,14 @@ fn cpu_limit_ms(run_ms: u64, cpu_ms: u64, runnable_milli: u64, asked_milli: u64)
     run_ms.saturating_mul(runnable_milli - load_milli) / runnable_milli.max(1_000)
 }
 
-fn bottlenecks(split: &TimeSplit) -> Vec<Bottleneck> {
+/// The part of a run that its threads spent waiting for CPUs within the task's request.
+fn contention_ms(run_ms: u64, cpu_ms: u64, runnable_milli: u64, asked_milli: u64) -> u64 {
+    let load_milli = cpu_ms.saturating_mul(1_000) / run_ms.max(1);
+    let due_milli = runnable_milli.min(asked_milli);
+    run_ms.saturating_mul(due_milli.saturating_sub(load_milli)) / due_milli.max(1_000)
+}
+
+fn bottlenecks(split: &TimeSplit, contention_ms: u64) -> Vec<Bottleneck> {
     let phases = [
         (
             split.environment_ms,
@@ -166,6 +183,14 @@ fn bottlenecks(split: &TimeSplit) -> Vec<Bottleneck> {
             );
             report("cpu_limit", text);
         }
+
+        let contention = percent(contention_ms, split.running_ms);
+        if contention >= 40 {
+            let text = format!(
+                "{contention}% of the run time went into waiting for a CPU: the worker was overloaded, unless `millgrid task usage` shows that bursts of threads were throttled"
+            );
+            report("cpu_contention", text);
+        }
     }
     found
 }
@@ -187,7 +212,7 @@ mod tests {
         };
         change(&mut split);
 
-        let found = bottlenecks(&split);
+        let found = bottlenecks(&split, 0);
         let kinds: Vec<&str> = found.iter().map(|one| one.kind.as_str()).collect();
         assert_eq!(kinds, expected, "{split:?}");
     }
@@ -219,5 +244,20 @@ mod tests {
         assert_eq!(cpu_limit_ms(1_000, 250, 1_000, 250), 750);
         assert_eq!(cpu_limit_ms(1_000, 1_000, 1_000, 1_000), 0);
         assert_eq!(cpu_limit_ms(1_000, 1_000, 4_000, 4_000), 0);
+    }
+
+    #[test]
+    fn threads_that_get_less_than_the_request_wait_for_an_overloaded_worker() {
+        assert_eq!(contention_ms(1_000, 250, 1_000, 1_000), 750);
+        assert_eq!(contention_ms(1_000, 1_000, 4_000, 4_000), 750);
+        assert_eq!(contention_ms(1_000, 1_000, 4_000, 1_000), 0, "at its limit");
+        assert_eq!(contention_ms(1_000, 100, 100, 4_000), 0, "idle");
+
+        let split = TimeSplit {
+            running_ms: 60_000,
+            ..TimeSplit::default()
+        };
+        assert_eq!(bottlenecks(&split, 45_000)[0].kind, "cpu_contention");
+        assert!(bottlenecks(&split, 15_000).is_empty());
     }
 }
