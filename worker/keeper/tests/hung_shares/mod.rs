@@ -10,7 +10,9 @@ use std::{
 
 use tempfile::TempDir;
 use test_needs::Share;
-use worker_keeper::protocol::{End, Exited, Mount, Spawn, Stop, from_agent::Message, from_keeper};
+use worker_keeper::protocol::{
+    Disk, End, Exited, Mount, Spawn, Stop, from_agent::Message, from_keeper,
+};
 
 use super::{
     check_spawn,
@@ -295,6 +297,57 @@ fn a_process_that_outlives_sigkill_is_reported_and_its_task_ends_only_with_it() 
     for exited in site.ends(2..6).values() {
         assert_eq!(exited.end(), End::TimeLimit, "{exited:?}");
     }
+}
+
+#[test]
+fn a_hung_mount_in_the_directory_of_a_task_stops_no_curve_and_no_limit() {
+    let Some(mut site) = Site::start() else {
+        return;
+    };
+    let own = tempfile::tempdir().unwrap();
+    let own_path = own.path().to_str().unwrap();
+    let around_share = tempfile::tempdir().unwrap();
+    let around_path = around_share.path().to_str().unwrap();
+    let inner_share = Share::mount(around_share.path().join("share")).unwrap();
+    fs::write(inner_share.path().join("remote"), vec![1; 4 << 20]).unwrap();
+    fs::write(around_share.path().join("local"), vec![1; 2 << 20]).unwrap();
+    inner_share.hang();
+    site.share.hang();
+
+    // A share is inside the first task's directory, and on the second's.
+    let directory = site.keeper.directory().to_owned();
+    let usage_path = |job: u64| format!("{}/{job}.usage", directory.display());
+    let share_path = site.path("");
+    for (job, scratch) in [(1, around_path), (2, &share_path), (3, own_path)] {
+        let disk = Disk {
+            directory: scratch.into(),
+            scratch: scratch.into(),
+            scratch_mib: 10,
+            ..Disk::default()
+        };
+        site.order(Spawn {
+            usage_path: usage_path(job),
+            scratch_path: scratch.into(),
+            // A task with limits is sandboxed, and can't mount anything on its directory.
+            disk: (job != 2).then_some(disk),
+            ..spawn(&site.keeper, job, &["sleep", "1000"])
+        });
+    }
+
+    let last_size_mib = |job: u64| {
+        let curve = fs::read_to_string(usage_path(job) + ".scratch").ok()?;
+        let point = curve
+            .lines()
+            .rfind(|line| line.starts_with("scratch_mib"))?;
+        Some(point.rsplit(' ').next()?.parse::<u64>().ok()? / 1_000)
+    };
+    until("the share is left out", || last_size_mib(1) == Some(2));
+    fs::write(own.path().join("small"), vec![1; 3 << 20]).unwrap();
+    until("the other curve goes on", || last_size_mib(3) == Some(3));
+
+    fs::write(own.path().join("large"), vec![1; 12 << 20]).unwrap();
+    let exited = site.keeper.exited(key(3));
+    assert!(exited.detail.contains("raise --scratch"), "{exited:?}");
 }
 
 fn waits_for_share(pid: u32) -> bool {

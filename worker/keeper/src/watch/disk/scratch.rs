@@ -13,7 +13,7 @@ use worker_core::{
     curves::{Curves, Point, SCRATCH, SCRATCH_EXTENSION, amount_of_bytes},
 };
 
-use super::usage::{Unit, Walk, measure};
+use super::usage::{Unit, Walk, is_mount_point, measure};
 use crate::{
     keeper::shared::Shared,
     system::{clock::boottime_ms, effort::Effort},
@@ -124,5 +124,9 @@ impl Recorder {
 
 /// The bytes in a directory; `u64::MAX` if it is too deep or has too many entries.
 fn size(directory: &Path) -> u64 {
+    // The agent makes a plain directory, but a task outside the sandbox can mount a share on it.
+    if is_mount_point(directory) {
+        return 0;
+    }
     measure(directory, Unit::Bytes, Walk::Whole)
 }

@@ -1,18 +1,26 @@
 //! Disk shortages, and the usage of folders.
 
 use std::{
+    ffi::OsStr,
     fs,
-    os::{fd::AsFd, unix::fs::MetadataExt},
+    os::{
+        fd::{AsFd, BorrowedFd},
+        unix::{ffi::OsStrExt, fs::MetadataExt},
+    },
     path::Path,
 };
 
 use rustix::{
-    fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, openat, statat, statvfs},
+    fs::{
+        AtFlags, CWD, Dir, DirEntry, FileType, Mode, OFlags, ResolveFlags, Statx, StatxAttributes,
+        openat, openat2, statvfs,
+    },
+    io::Errno,
     path::Arg,
 };
 use worker_core::disk_reserve;
 
-use crate::protocol::Disk;
+use crate::{protocol::Disk, system::lookups};
 
 /// Folders that are nested deeper than this count as larger than any limit; else they could hide files.
 const MAX_DEPTH: usize = 512;
@@ -146,7 +154,8 @@ pub(super) fn device_of(path: impl AsRef<Path>) -> Option<u64> {
     Some(fs::metadata(path).ok()?.dev())
 }
 
-/// A folder's usage. No link is followed, whatever the task renames meanwhile.
+/// A folder's usage. No link is followed, whatever the task renames meanwhile. What is mounted inside the folder is left
+/// out: it takes no room on this disk, and it may hang.
 pub(super) fn measure(folder: &Path, unit: Unit, walk: Walk) -> u64 {
     let mut path: Vec<Dir> = open(CWD, folder).into_iter().collect();
     let mut sum = 0u64;
@@ -165,17 +174,17 @@ pub(super) fn measure(folder: &Path, unit: Unit, walk: Walk) -> u64 {
         if name == c"." || name == c".." {
             continue;
         }
-        let Ok(found) = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) else {
+        let Some(found) = status_unless_mounted(parent, &entry) else {
             continue;
         };
-        let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
+        let is_folder = FileType::from_raw_mode(found.stx_mode.into()) == FileType::Directory;
         // A file's size is divided among its hard links.
         let names = if is_folder {
             1
         } else {
-            found.st_nlink.max(1) as i64
+            u64::from(found.stx_nlink.max(1))
         };
-        sum = sum.saturating_add(unit.of_file((found.st_blocks * 512 / names) as u64));
+        sum = sum.saturating_add(unit.of_file(found.stx_blocks * 512 / names));
         if is_folder && let Some(inner) = open(parent, name) {
             path.push(inner);
         }
@@ -184,6 +193,36 @@ pub(super) fn measure(folder: &Path, unit: Unit, walk: Walk) -> u64 {
         }
     }
     u64::MAX
+}
+
+/// `None` if the entry is gone, or is a mount point.
+fn status_unless_mounted(parent: BorrowedFd, entry: &DirEntry) -> Option<Statx> {
+    let name = Path::new(OsStr::from_bytes(entry.file_name().to_bytes()));
+
+    // On NFS, even a lookup that ends at a mount's root may ask the server.
+    if entry.file_type() != FileType::RegularFile && leads_into_mount(parent, name) {
+        return None;
+    }
+
+    let status = lookups::cached_status(parent, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
+    let is_mount_point = status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT);
+    (!is_mount_point).then_some(status)
+}
+
+/// Whether something is mounted on this very path. That file system isn't asked.
+pub(super) fn is_mount_point(path: &Path) -> bool {
+    let parent = path.parent().and_then(|parent| open(CWD, parent));
+    let parent = parent.as_ref().and_then(|parent| parent.fd().ok());
+
+    parent
+        .zip(path.file_name())
+        .is_some_and(|(parent, name)| leads_into_mount(parent, Path::new(name)))
+}
+
+fn leads_into_mount(parent: BorrowedFd, name: &Path) -> bool {
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let opened = openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV);
+    matches!(opened, Err(Errno::XDEV))
 }
 
 fn open(parent: impl AsFd, name: impl Arg) -> Option<Dir> {
