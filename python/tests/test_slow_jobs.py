@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
-import signal
+import os
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable
-from pathlib import Path
 
 import millgrid
 import pytest
+from conftest import PORTS
 
 
-def look_until(job: millgrid.Job, is_wanted: Callable[[millgrid.TaskProcess], bool]) -> millgrid.TaskProcess:
+def look_until(
+    job: millgrid.Job, is_wanted: Callable[[millgrid.TaskProcess], bool], index: int | None = None
+) -> millgrid.TaskProcess:
     """The first process of a job's task that meets a condition."""
     deadline = time.monotonic() + 60
     seen: object = None
     while time.monotonic() < deadline:
         try:
-            seen = processes = job.ps()
+            seen = processes = job.ps(index)
         except millgrid.Refused as error:
             seen, processes = error, []
         for process in filter(is_wanted, processes):
@@ -77,22 +80,51 @@ def test_a_read_from_a_silent_socket_names_the_peer_and_goes_on(client: millgrid
     assert "most recent call" not in "".join(job.logs())
 
 
-def test_a_call_with_its_own_handler_gets_no_signal(client: millgrid.DevClient, tmp_path: Path) -> None:
-    def count_signals(folder: Path) -> int:
-        caught: list[int] = []
-        signal.signal(signal.SIGURG, lambda number, _: caught.append(number))
-        with open(folder / "ready", "w"):
-            while not (folder / "finish").exists():
-                time.sleep(0.05)
-        return len(caught)
+def test_the_awaited_socket_has_its_peer_among_two_thousand_open_files(client: millgrid.DevClient) -> None:
+    def fetch_among_files(port: int) -> bytes:
+        import resource
 
-    job = millgrid.remote(client=client)(count_signals).map([tmp_path])
-    look_until(job, lambda process: str(tmp_path / "ready") in process.files)
-    (process,) = job.ps()
-    (tmp_path / "finish").touch()
+        most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+        for _ in range(2000):
+            os.open(os.devnull, os.O_RDONLY)
+        with socket.create_connection(("127.0.0.1", port)) as connection:
+            return connection.recv(10)
 
-    assert process.python_stacks == "no stacks: the program handles SIGURG itself\n"
-    assert job.results(60) == [0]
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        job = millgrid.remote(client=client, fresh=True)(fetch_among_files).map([port])
+        try:
+            process = look_until(job, lambda process: "in recv on" in process.activities[0])
+        finally:
+            job.cancel()
+
+    assert f"-> 127.0.0.1:{port} (established)" in process.activities[0]
+    assert any(f"-> 127.0.0.1:{port}" in connection for connection in process.connections)
+
+
+def test_busy_loops_that_wait_for_a_cpu_get_no_advice_to_shrink() -> None:
+    # On one core, the task's two loops fare as on an overloaded machine.
+    script = """import os, sys
+os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+os.fork()
+while not os.path.exists(sys.argv[1]): pass"""
+
+    def cpu_points(job: millgrid.Job) -> int:
+        return sum(point.metric == "cpus" for point in job.usage())
+
+    with millgrid.dev(workers=1, worker_cpus=2, port_base=PORTS + 100) as client:
+        finish = client.grid.state / "finish"
+        job = client.submit([sys.executable, "-c", script, str(finish)], cpus=2)
+        look_until(job, lambda process: process.parent_pid is not None)
+        sampled = cpu_points(job)
+        look_until(job, lambda _: cpu_points(job) >= sampled + 2)
+        finish.touch()
+        size = job.wait(60).size()
+
+    assert size is not None and size.used_cpus is not None
+    assert size.used_cpus <= 1.1
+    assert size.advised_cpus is None
 
 
 def test_a_job_and_its_group_get_the_same_size(client: millgrid.DevClient) -> None:

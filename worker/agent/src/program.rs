@@ -56,6 +56,12 @@ enum Command {
         /// The bytes of the layer.
         size: u64,
     },
+    /// Find the stacks in the memory of a Python process, as its user. Started by the keeper.
+    #[command(name = worker_keeper::STACKS_COMMAND, hide = true)]
+    PythonStacks {
+        /// The process.
+        pid: i32,
+    },
 }
 
 /// Runs the program.
@@ -86,6 +92,9 @@ fn run_command(arguments: Arguments) -> ExitCode {
         }
         Some(Command::Unpack { user, size }) => {
             crate::image::unpack(user, size).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+        }
+        Some(Command::PythonStacks { pid }) => {
+            worker_keeper::print_stacks(pid).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
         }
         None if arguments.flags.container => check::read_with(
             &arguments.flags,

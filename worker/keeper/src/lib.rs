@@ -50,4 +50,7 @@ pub use system::{
 };
 pub use table::UNKILLABLE_MS;
 pub use upgrade::{HANDOVER_VERSION, own_program};
-pub use watch::disk::{filled_by, folder_to_evict};
+pub use watch::{
+    disk::{filled_by, folder_to_evict},
+    processes::python::reader::{STACKS_COMMAND, print_stacks},
+};

@@ -32,7 +32,7 @@ use crate::{
     isolation::confinement::Confinement,
     protocol::{
         Disk, Expired, FromKeeper, LimitGrace, Process, SetSession, SetTimeLimit, Spawn, Started,
-        Stop, Upgrade, Welcome, Withdraw, from_agent::Message as FromAgent,
+        Stop, TaskIsolation, Upgrade, Welcome, Withdraw, from_agent::Message as FromAgent,
         from_keeper::Message as ToAgent,
     },
     start::{error::StartError, progress::SpawnProgress, spawn::Spawned},
@@ -466,6 +466,15 @@ impl ProcessTable {
     /// Opens the pipe of a task's standard error for writing, if `pid` is still its process.
     pub fn stderr_of(&mut self, pid: i32, key: Key) -> Option<std::fs::File> {
         self.process_of_task(pid, key)?.written.stderr().ok()
+    }
+
+    /// A task's isolation without its sandbox; `None` if `main` is no longer its process.
+    pub fn user_of(&mut self, main: i32, key: Key) -> Option<TaskIsolation> {
+        let isolation = self.process_of_task(main, key)?.spawn.isolation.clone();
+        Some(TaskIsolation {
+            sandbox: None,
+            ..isolation.unwrap_or_default()
+        })
     }
 
     /// The process with this id, unless it was reaped or runs another task by now.

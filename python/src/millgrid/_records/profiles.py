@@ -65,7 +65,7 @@ class TaskProcess:
     activities: list[str]
     files: list[str]
     connections: list[str]
-    #: The stack of each thread of a Python call, as `faulthandler` prints it.
+    #: The stack of each thread of a Python process, as `faulthandler` prints it, or `no stacks:` and a reason.
     python_stacks: str | None
 
 

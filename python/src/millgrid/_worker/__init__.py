@@ -12,7 +12,6 @@ PROGRAM = (
     "state.py",
     "versions.py",
     "failures.py",
-    "stacks.py",
     "ending.py",
     "crashes.py",
     "bulk.py",

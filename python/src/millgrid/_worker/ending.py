@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from typing import NoReturn
 
     from .runner import flush
-    from .stacks import is_stacks_file
 
 #: The running exit handler is interrupted at this interval, so that the others get their turn.
 INTERRUPT_SECONDS = 1
@@ -78,7 +77,6 @@ def flush_files(*, final: bool = False) -> None:
     folder = "/proc/self/fd/"
     names = os.listdir(folder) if os.access(folder, os.R_OK) else ()
     descriptors = {int(name) for name in names if int(name) > 2 and os.path.isfile(folder + name)}
-    descriptors = {descriptor for descriptor in descriptors if not is_stacks_file(descriptor)}
     if not descriptors:
         return
     gc.unfreeze()

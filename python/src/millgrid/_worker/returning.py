@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from .keeping import Growth, NotKept, changed_variables, check_inputs_compared, restart, settle_files
     from .marks import INSTALLED, LIBRARY, is_users_module
     from .runner import Runner, end
-    from .stacks import offer_stacks
     from .state import STATE, list_tree
     from .traces import Memory, Traces, has_children, read_file, reseed, variables_now, write_file
 
@@ -50,7 +49,6 @@ class Tasks:
         import gc
 
         os.set_inheritable(stream, False)
-        offer_stacks()
         self.stream = os.fdopen(stream, "rb", closefd=False)
         self.nowhere = nowhere
         self.frames = os.dup(nowhere)

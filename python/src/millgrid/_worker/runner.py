@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from .head import Head
     from .namespaces import Delivery
     from .pickles import INLINE_BYTES, MAGIC, SHARED_FOLDER, copier, dumps, gather_files, load_file, read_parts, store_file
-    from .stacks import offer_stacks
     from .state import STATE, list_tree
     from .upstream import Upstream
     from .versions import LATE_IMPORTS, is_difference, is_major_difference
@@ -495,7 +494,6 @@ def encode(data: bytes) -> str:
 
 def main() -> None:
     """The process of a task that the worker has started by itself."""
-    offer_stacks()
     task = load_task(os.path.dirname(os.path.abspath(__file__)))
     reason = os.environ.pop("MILLGRID_RENEWED", NO_FORK_SERVER)
     failed = run_task(task)

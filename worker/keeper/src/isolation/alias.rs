@@ -54,6 +54,16 @@ impl Alias {
         }))
     }
 
+    /// The namespace in which a task's process runs under this alias.
+    pub fn of_process(pid: i32, alias: protocol::Alias) -> io::Result<Alias> {
+        Ok(Alias {
+            namespace: File::open(format!("/proc/{pid}/ns/user"))?,
+            user: alias.user,
+            group: alias.group,
+            fake_root: None,
+        })
+    }
+
     /// Moves a new process into the namespace, with system calls alone; false: the error number says why not. The
     /// capabilities that it gets there end when it loads its program, except for root's [`OVERRIDE_MODES`].
     pub fn enter(&self) -> bool {

@@ -31,8 +31,8 @@ use firewall::{BlockedUsers, Firewall};
 pub(crate) use instance::{Occupant, Sandbox, Tenant, bound_capabilities};
 pub use mounts::{TEMPORARY, TEMPORARY_MODE, mount_points};
 pub use overlay::probe_overlay;
-pub(crate) use seccomp::FakeRoot;
 pub use seccomp::seal;
+pub(crate) use seccomp::{FakeRoot, seal_for_reading};
 pub(crate) use server_overlay::ServerOverlay;
 pub(crate) use volumes::VolumeError;
 

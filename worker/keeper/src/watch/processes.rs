@@ -5,15 +5,15 @@
 
 mod descriptors;
 pub(crate) mod listings;
-mod python;
+pub(crate) mod python;
 mod threads;
 
-use std::{fs, io::Write, os::unix::net::UnixStream};
+use std::{fs, io::Write, os::unix::net::UnixStream, time::Instant};
 
 use prost::Message;
 use worker_core::Key;
 
-use self::descriptors::Descriptors;
+use self::{descriptors::Descriptors, threads::Threads};
 use super::memory::{self, sizes::Resident};
 use crate::{
     keeper::shared::Shared,
@@ -34,6 +34,10 @@ pub(crate) fn list(shared: &Shared, key: Key, mut agent: &UnixStream) {
     let Some(task) = tasks.first() else {
         return;
     };
+    let Some(user) = shared.lock().user_of(task.main, key) else {
+        return;
+    };
+    let stacks_deadline = Instant::now() + python::STACKS_TIMEOUT;
     let pids = pids_of(task);
 
     let head = ProcessList {
@@ -44,12 +48,12 @@ pub(crate) fn list(shared: &Shared, key: Key, mut agent: &UnixStream) {
     let listing = shared.listings.begin(key);
     let most = if listing.is_some() { MAX_PROCESSES } else { 0 };
     let processes = pids.iter().take(most).filter_map(|pid| {
-        let (mut process, descriptors) = describe(*pid)?;
+        let mut process = state_of(*pid)?;
         let parent = Stat::of(*pid).map(|stat| stat.parent);
         process.parent_pid = parent
             .filter(|parent| pids.contains(parent))
             .map_or(0, own_pid);
-        process.python_stacks = python::stacks(*pid, &descriptors);
+        process.python_stacks = python::stacks(*pid, &user, stacks_deadline);
 
         Some(ProcessList {
             count: 0,
@@ -77,24 +81,20 @@ pub(super) fn pids_of(task: &Watched) -> Vec<i32> {
 
 /// A process without its parent and its stacks; `None` if it is gone.
 pub(super) fn state_of(pid: i32) -> Option<ProcessState> {
-    describe(pid).map(|(process, _)| process)
-}
-
-fn describe(pid: i32) -> Option<(ProcessState, Descriptors)> {
     let command = command_of(pid)?;
-    let descriptors = Descriptors::of(pid);
+    let threads = Threads::of(pid);
+    let descriptors = Descriptors::of(pid, &threads.awaited_descriptors());
 
-    let process = ProcessState {
+    Some(ProcessState {
         pid: own_pid(pid),
         command,
         cpu_ms: process_tree::cpu_ms_of(std::iter::once(pid)),
         memory_kib: Resident::of(pid).memory_kib(),
-        activities: threads::activities_of(pid, &descriptors),
+        activities: threads.activities(&descriptors),
         files: descriptors.files(),
         connections: descriptors.connections(),
         ..ProcessState::default()
-    };
-    Some((process, descriptors))
+    })
 }
 
 /// The task knows its processes by their ids in its sandbox.

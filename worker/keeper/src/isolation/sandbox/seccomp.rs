@@ -77,6 +77,23 @@ const SEALED: &[c_long] = &[
     libc::SYS_rt_sigreturn,
     libc::SYS_exit_group,
 ];
+/// The further calls that work after [`seal_for_reading`], beside those that open a file.
+const READING: &[c_long] = &[
+    libc::SYS_pread64,
+    libc::SYS_preadv,
+    libc::SYS_lseek,
+    libc::SYS_fstat,
+    libc::SYS_newfstatat,
+    libc::SYS_statx,
+    libc::SYS_getdents64,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_readlink,
+    libc::SYS_readlinkat,
+    libc::SYS_clock_gettime,
+    libc::SYS_futex,
+];
+/// The flags with which `openat` would change a file.
+const WRITING_FLAGS: i32 = libc::O_WRONLY | libc::O_RDWR | libc::O_CREAT | libc::O_TRUNC;
 
 /// `AUDIT_ARCH_*` of linux/audit.h.
 const ARCHITECTURES: [(&str, u32); 2] = [("x86_64", 0xc000_003e), ("aarch64", 0xc000_00b7)];
@@ -86,6 +103,7 @@ const X32: u32 = 0x4000_0000;
 const NUMBER: u32 = 0;
 const ARCHITECTURE: u32 = 4;
 const FIRST_ARGUMENT: u32 = 16;
+const THIRD_ARGUMENT: u32 = 32;
 
 /// Filters the calls of this thread and its children. `may_make_siblings`: `CLONE_PARENT` is allowed, as a fork server needs
 /// it; without it, every process that outlives a task descends from the sandbox's init.
@@ -121,14 +139,47 @@ impl FakeRoot {
 
 /// Makes a process of one thread this user, unless that is 0, and leaves it nothing but memory and its open files.
 pub fn seal(user: u32) -> io::Result<()> {
-    let none: c_long = 0;
-    // SAFETY: plain numbers, and no groups at a null pointer.
-    unsafe {
-        if user != 0 {
+    if user != 0 {
+        // SAFETY: plain numbers, and no groups at a null pointer.
+        unsafe {
             checked(libc::setgroups(0, std::ptr::null()))?;
             checked(libc::setresgid(user, user, user))?;
             checked(libc::setresuid(user, user, user))?;
         }
+    }
+    allow_only(allowing(SEALED), libc::EPERM)
+}
+
+/// Leaves a process of one thread nothing but memory, its open files, and reading the files that its user may read.
+pub(crate) fn seal_for_reading() -> io::Result<()> {
+    // After `EPERM`, libraries try other ways.
+    let errno = libc::EACCES;
+    let refuse = answer(libc::SECCOMP_RET_ERRNO | errno as u32);
+    let unless_writing = [
+        vec![load(THIRD_ARGUMENT)],
+        when(BPF_JSET, WRITING_FLAGS as u32, &[refuse]),
+        vec![answer(libc::SECCOMP_RET_ALLOW)],
+    ];
+
+    let rules = [
+        allowing(SEALED),
+        allowing(READING),
+        when(BPF_JEQ, libc::SYS_openat as u32, &unless_writing.concat()),
+    ];
+    allow_only(rules.concat(), errno)
+}
+
+fn allowing(calls: &[c_long]) -> Vec<sock_filter> {
+    let allow = answer(libc::SECCOMP_RET_ALLOW);
+    let rule = |number: &c_long| when(BPF_JEQ, *number as u32, &[allow]);
+    calls.iter().flat_map(rule).collect()
+}
+
+/// Refuses every call for which the rules have no answer, and hides the process from others of its user.
+fn allow_only(rules: Vec<sock_filter>, errno: i32) -> io::Result<()> {
+    let none: c_long = 0;
+    // SAFETY: plain numbers.
+    unsafe {
         checked(libc::prctl(libc::PR_SET_DUMPABLE, none, none, none, none))?;
         checked(libc::prctl(
             libc::PR_SET_NO_NEW_PRIVS,
@@ -138,14 +189,9 @@ pub fn seal(user: u32) -> io::Result<()> {
             none,
         ))?;
     }
-    let mut native = vec![load(NUMBER)];
-    native.extend(
-        SEALED
-            .iter()
-            .flat_map(|number| when(BPF_JEQ, *number as u32, &[answer(libc::SECCOMP_RET_ALLOW)])),
-    );
-    let refuse = answer(libc::SECCOMP_RET_ERRNO | libc::EPERM as u32);
-    native.push(refuse);
+
+    let refuse = answer(libc::SECCOMP_RET_ERRNO | errno as u32);
+    let native = [vec![load(NUMBER)], rules, vec![refuse]].concat();
     apply(
         &[
             vec![load(ARCHITECTURE)],

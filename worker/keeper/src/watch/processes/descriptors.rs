@@ -1,16 +1,18 @@
 //! The open files of a process, and the peers of its sockets.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, BufRead, BufReader},
 };
 
-use super::{at_most, one_line, python};
+use super::{at_most, one_line};
 use crate::{exec::parse_address, watch::memory::sizes::as_owner};
 
-/// The most descriptors of one process that are read.
-const MAX_DESCRIPTORS: usize = 1_024;
+/// The most descriptors of one process that are read, beside those on which its threads wait.
+const MAX_DESCRIPTORS: usize = 16_384;
+/// A file that the Python package of 0.7.0 keeps open in every call, and that nothing uses.
+const UNUSED_STACKS_FILE: &str = "/memfd:millgrid-stacks (deleted)";
 /// The most files, and the most connections, that are listed for one process.
 const MAX_LISTED: usize = 32;
 /// The states of `include/net/tcp_states.h`, from 1.
@@ -35,14 +37,20 @@ pub(super) struct Descriptors {
     targets: BTreeMap<u64, String>,
     /// The descriptions of its sockets, by target.
     sockets: BTreeMap<String, String>,
+    /// Whether the process has more descriptors than were read.
+    is_partial: bool,
 }
 
 impl Descriptors {
-    /// Empty if the process is gone.
-    pub fn of(pid: i32) -> Self {
+    /// The first descriptors of a process, and the `awaited` ones. Empty if the process is gone.
+    pub fn of(pid: i32, awaited: &[u64]) -> Self {
+        Self::read(pid, awaited, MAX_DESCRIPTORS)
+    }
+
+    fn read(pid: i32, awaited: &[u64], most: usize) -> Self {
         let directory = format!("/proc/{pid}/fd");
-        let read = || targets_in(&directory);
-        let targets = read()
+        let read = || targets_in(&directory, awaited, most);
+        let (targets, is_partial) = read()
             .ok()
             .or_else(|| as_owner(&directory, read))
             .unwrap_or_default();
@@ -55,7 +63,11 @@ impl Descriptors {
         if !sockets.is_empty() {
             describe_sockets(pid, &mut sockets);
         }
-        Self { targets, sockets }
+        Self {
+            targets,
+            sockets,
+            is_partial,
+        }
     }
 
     /// The file or connection of a descriptor, for people.
@@ -66,16 +78,10 @@ impl Descriptors {
         }
     }
 
-    /// The first descriptor with this target.
-    pub fn find(&self, wanted: &str) -> Option<u64> {
-        let found = self.targets.iter().find(|(_, target)| *target == wanted);
-        found.map(|(descriptor, _)| *descriptor)
-    }
-
     /// The paths of the open files, other than the standard streams.
     pub fn files(&self) -> Vec<String> {
         let is_of_interest = |target: &str| {
-            target.starts_with('/') && target != "/dev/null" && target != python::STACKS_FILE
+            target.starts_with('/') && target != "/dev/null" && target != UNUSED_STACKS_FILE
         };
         let mut files: Vec<String> = self
             .targets
@@ -86,32 +92,48 @@ impl Descriptors {
 
         files.sort_unstable();
         files.dedup();
-        at_most(files, MAX_LISTED)
+        self.listed(files)
     }
 
     pub fn connections(&self) -> Vec<String> {
         let mut connections: Vec<String> =
             self.sockets.values().map(|text| one_line(text)).collect();
         connections.sort_unstable();
-        at_most(connections, MAX_LISTED)
+        self.listed(connections)
+    }
+
+    fn listed(&self, lines: Vec<String>) -> Vec<String> {
+        let mut lines = at_most(lines, MAX_LISTED);
+        if self.is_partial {
+            lines.push("and maybe others: the process has too many descriptors to read".to_owned());
+        }
+        lines
     }
 }
 
-fn targets_in(directory: &str) -> io::Result<BTreeMap<u64, String>> {
+/// The targets of the first descriptors and of the awaited ones, and whether there are more.
+fn targets_in(
+    directory: &str,
+    awaited: &[u64],
+    most: usize,
+) -> io::Result<(BTreeMap<u64, String>, bool)> {
+    let entries = fs::read_dir(directory)?.map_while(Result::ok);
+    let mut numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u64>().ok());
+    let mut wanted: BTreeSet<u64> = numbers.by_ref().take(most).collect();
+    let is_partial = numbers.next().is_some();
+    wanted.extend(awaited);
+
     let mut targets = BTreeMap::new();
-    for entry in fs::read_dir(directory)?.take(MAX_DESCRIPTORS) {
-        let entry = entry?;
-        let target = match fs::read_link(entry.path()) {
+    for descriptor in wanted {
+        let target = match fs::read_link(format!("{directory}/{descriptor}")) {
             Ok(target) => target,
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
             // It was closed meanwhile, or its path is too long to tell.
             Err(_) => continue,
         };
-        if let Ok(descriptor) = entry.file_name().to_string_lossy().parse::<u64>() {
-            targets.insert(descriptor, target.to_string_lossy().into_owned());
-        }
+        targets.insert(descriptor, target.to_string_lossy().into_owned());
     }
-    Ok(targets)
+    Ok((targets, is_partial))
 }
 
 /// Replaces the descriptions of those sockets that the tables of the process's network namespace have.
@@ -176,7 +198,7 @@ mod tests {
         let stream = TcpStream::connect(server).unwrap();
         let client = stream.local_addr().unwrap();
 
-        let descriptors = Descriptors::of(std::process::id() as i32);
+        let descriptors = Descriptors::of(std::process::id() as i32, &[]);
 
         assert_eq!(
             descriptors.name_of(stream.as_raw_fd() as u64),
@@ -186,5 +208,20 @@ mod tests {
             descriptors.name_of(listener.as_raw_fd() as u64),
             format!("tcp {server} (listening)")
         );
+    }
+
+    #[test]
+    fn an_awaited_socket_is_named_beyond_the_limit_and_the_lists_say_that_they_are_partial() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = listener.local_addr().unwrap();
+        let awaited = listener.as_raw_fd() as u64;
+
+        let descriptors = Descriptors::read(std::process::id() as i32, &[awaited], 1);
+
+        assert_eq!(
+            descriptors.name_of(awaited),
+            format!("tcp {server} (listening)")
+        );
+        assert!(descriptors.files().concat().contains("maybe others"));
     }
 }

@@ -1,146 +1,220 @@
-//! The stacks of a process of Python calls. Its side of this is `python/src/millgrid/_worker/stacks.py`.
+//! The stacks of a Python process, read from its memory. The process gets no signal and isn't paused, so it can't notice.
 //!
-//! The process registers `faulthandler` for SIGURG, to write into a file in memory. It gets the signal only while it has that
-//! file open and readable, and catches the signal. Since SIGURG is ignored by default, no race can kill a process.
+//! That memory is the task's to shape, so a [`reader`] process with the task's user parses it. The keeper only opens it.
+
+mod memory;
+pub(crate) mod reader;
+mod text;
 
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, Read, Seek, SeekFrom},
+    fs::File,
+    io::{self, Read, Write},
+    net::Shutdown,
     os::{
-        fd::AsRawFd,
-        unix::fs::{MetadataExt, OpenOptionsExt},
+        fd::OwnedFd,
+        unix::{net::UnixStream, process::CommandExt},
     },
-    path::Path,
-    thread,
+    process::{Command, Stdio},
     time::{Duration, Instant},
 };
 
-use super::{descriptors::Descriptors, threads};
-use crate::{system::waits::state_of, watch::memory::sizes::as_owner};
+use prost::Message;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-/// The file's name in `/proc`.
-pub(super) const STACKS_FILE: &str = "/memfd:millgrid-stacks (deleted)";
+use crate::{
+    protocol::TaskIsolation,
+    watch::memory::sizes::{as_owner, read_of_process},
+};
+
+/// The time for the stacks of all processes of one listing. The agent waits a second longer.
+pub(super) const STACKS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most bytes of stacks of one process.
-const MAX_STACKS_BYTES: u64 = 32 << 10;
-/// A throttled process may not run for a tenth of a second.
-const TIMEOUT: Duration = Duration::from_millis(1_000);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const MAX_STACKS_BYTES: usize = 32 << 10;
 
-/// The stacks of all threads, or why there are none. Empty for a process that doesn't offer them.
-pub(super) fn stacks(pid: i32, descriptors: &Descriptors) -> String {
-    let Some(descriptor) = descriptors.find(STACKS_FILE) else {
-        return String::new();
+/// The reason why a Python process is listed without stacks.
+#[derive(Debug, thiserror::Error)]
+enum StacksError {
+    #[error("only CPython with its global interpreter lock can be read")]
+    OtherInterpreter,
+    #[error(
+        "the worker may not read the process's memory; see `kernel.yama.ptrace_scope`, and whether the process is dumpable"
+    )]
+    Forbidden,
+    #[error("the time for reading them ran out; try again")]
+    Timeout,
+    #[error("their reader has failed")]
+    NoAnswer,
+    #[error("can't run their reader: {0}")]
+    System(#[from] io::Error),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Interpreter {
+    CPython,
+    /// PyPy or a free-threaded CPython, whose memory has another layout.
+    Other,
+}
+
+/// The stacks of all threads, or why there are none. Empty for a process that doesn't run Python.
+pub(super) fn stacks(pid: i32, isolation: &TaskIsolation, deadline: Instant) -> String {
+    let read = match interpreter_of(pid) {
+        None => return String::new(),
+        Some(Interpreter::Other) => Err(StacksError::OtherInterpreter),
+        Some(Interpreter::CPython) => run_reader(pid, isolation, deadline),
     };
-    let directory = format!("/proc/{pid}/fd");
-    let open = || open_checked(&format!("{directory}/{descriptor}"));
+    read.unwrap_or_else(text::no_stacks)
+}
 
-    let Some(file) = open().ok().or_else(|| as_owner(&directory, open)) else {
-        return String::new();
+/// The interpreter among the files that a process has mapped or, if those are hidden, by the process's name.
+fn interpreter_of(pid: i32) -> Option<Interpreter> {
+    let Some(maps) = read_of_process(pid, "maps") else {
+        return interpreter_named(read_of_process(pid, "comm")?.trim_end());
     };
-    dump(pid, &file).unwrap_or_else(|error| format!("no stacks: {error}\n"))
+
+    let is_code = |line: &&str| line.split(' ').nth(1) == Some("r-xp");
+    maps.lines()
+        .filter(is_code)
+        .find_map(|line| interpreter_named(line.rsplit_once('/')?.1))
 }
 
-/// The task may have put another file in the descriptor's place, so that is examined before it is really opened.
-fn open_checked(link: &str) -> io::Result<File> {
-    let handle = OpenOptions::new()
-        .read(true)
-        .custom_flags(libc::O_PATH)
-        .open(link)?;
-    let own_link = format!("/proc/self/fd/{}", handle.as_raw_fd());
-
-    let is_stacks_file = fs::read_link(&own_link)? == Path::new(STACKS_FILE);
-    if !is_stacks_file || !handle.metadata()?.is_file() {
-        return Err(io::ErrorKind::NotFound.into());
-    }
-    OpenOptions::new()
-        .read(true)
-        .custom_flags(libc::O_NONBLOCK)
-        .open(own_link)
-}
-
-fn dump(pid: i32, mut file: &File) -> io::Result<String> {
-    let is_offered = file.metadata()?.mode() & 0o400 != 0;
-    if !is_offered || !has_signal(&format!("/proc/{pid}"), "SigCgt:") {
-        return Err(io::Error::other("the program handles SIGURG itself"));
+/// The interpreter in a program or library such as `python3.12` or `libpython3.13t.so.1.0`.
+fn interpreter_named(file: &str) -> Option<Interpreter> {
+    let name = file.strip_prefix("lib").unwrap_or(file);
+    if name.starts_with("pypy") {
+        return Some(Interpreter::Other);
     }
 
-    // Forked processes share the file, and two people may ask at once.
-    if !wait_until(|| file.try_lock().is_ok()) {
-        return Err(io::Error::other("another request is reading them"));
-    }
-    let (id, thread) = thread_to_signal(pid)
-        .ok_or_else(|| io::Error::other("no thread can take a signal without being disturbed"))?;
-
-    let start = file.seek(SeekFrom::End(0))?;
-    signal_thread(pid, id);
-
-    // The signal is blocked for as long as its handler runs.
-    let has_grown = || file.metadata().is_ok_and(|metadata| metadata.len() > start);
-    if !wait_until(|| has_grown() && !has_signal(&thread, "SigBlk:")) {
-        return Err(io::Error::other("the process didn't answer"));
-    }
-
-    let mut bytes = Vec::new();
-    file.take(MAX_STACKS_BYTES).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 == MAX_STACKS_BYTES {
-        bytes.extend_from_slice(b"...\n");
-    }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-/// A running thread is preferred. It probably holds the interpreter's lock, so no stack changes while it is printed.
-fn thread_to_signal(pid: i32) -> Option<(i32, String)> {
-    let mut candidates = threads::of_process(pid);
-    candidates.retain(|(_, thread)| !has_signal(thread, "SigBlk:"));
-
-    let is_running = |thread: &str| state_of(thread) == Some('R');
-    let resumes = |thread: &str| state_of(thread) == Some('S') && !is_woken_by_signal(thread);
-    let running = candidates.iter().find(|(_, thread)| is_running(thread));
-    running
-        .or_else(|| candidates.iter().find(|(_, thread)| resumes(thread)))
-        .cloned()
-}
-
-/// Whether a signal would end a thread's wait for good. Python's own `sleep` has an absolute time, and resumes.
-fn is_woken_by_signal(thread: &str) -> bool {
-    let Some((number, arguments)) = threads::system_call(thread) else {
-        return false;
-    };
-    match number {
-        libc::SYS_nanosleep | libc::SYS_rt_sigsuspend | libc::SYS_rt_sigtimedwait => true,
-        libc::SYS_clock_nanosleep => arguments.get(1) == Some(&0),
-        // This is `pause` where there is no such system call.
-        libc::SYS_ppoll => arguments.get(1..3) == Some(&[0, 0][..]),
-        #[cfg(target_arch = "x86_64")]
-        libc::SYS_pause => true,
-        _ => false,
+    let after_version = name
+        .strip_prefix("python")?
+        .trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
+    match after_version.split(['.', ' ']).next()? {
+        "" | "so" | "d" | "m" => Some(Interpreter::CPython),
+        "t" | "td" => Some(Interpreter::Other),
+        _ => None,
     }
 }
 
-/// Whether a set of signals in the status of a process or thread has SIGURG.
-fn has_signal(directory: &str, set: &str) -> bool {
-    let status = fs::read(format!("{directory}/status")).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
+fn run_reader(
+    pid: i32,
+    isolation: &TaskIsolation,
+    deadline: Instant,
+) -> Result<String, StacksError> {
+    let (mut ours, theirs) = UnixStream::pair()?;
+    ours.set_write_timeout(Some(time_until(deadline)?))?;
 
-    let mask = status.lines().find_map(|line| line.strip_prefix(set));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (libc::SIGURG - 1)) != 0)
+    // The link leads to this very program even after an upgrade has replaced its file.
+    #[allow(clippy::zombie_processes, reason = "the reaper reaps every child")]
+    let child = Command::new("/proc/self/exe")
+        .arg0("millgrid-worker")
+        .args([reader::STACKS_COMMAND, &pid.to_string()])
+        .env_clear()
+        .stdin(open_memory(pid)?)
+        .stdout(OwnedFd::from(theirs))
+        .stderr(Stdio::null())
+        .spawn()?;
+    // Once the reader is reaped, its id may be another process's.
+    let handle = pidfd_open(Pid::from_child(&child), PidfdFlags::empty());
+
+    let answer = ask(&mut ours, isolation, deadline);
+    if let Ok(handle) = handle {
+        let _ = pidfd_send_signal(handle, Signal::KILL);
+    }
+    answer
 }
 
-#[allow(unsafe_code)]
-fn signal_thread(pid: i32, thread: i32) {
-    // SAFETY: plain numbers.
-    unsafe { libc::syscall(libc::SYS_tgkill, pid, thread, libc::SIGURG) };
-}
+/// Under Yama's default rule, this takes an ancestor of the process. The keeper is one, and the reader is not.
+fn open_memory(pid: i32) -> Result<File, StacksError> {
+    let path = format!("/proc/{pid}/mem");
+    let open = || File::open(&path);
 
-/// Returns false after [`TIMEOUT`].
-fn wait_until(condition: impl Fn() -> bool) -> bool {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        if Instant::now() > deadline {
-            return false;
+    match open() {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            as_owner(&path, open).ok_or(StacksError::Forbidden)
         }
-        thread::sleep(POLL_INTERVAL);
+        opened => Ok(opened?),
     }
-    true
+}
+
+/// Tells the reader the task's user, and returns its answer.
+fn ask(
+    reader: &mut UnixStream,
+    isolation: &TaskIsolation,
+    deadline: Instant,
+) -> Result<String, StacksError> {
+    reader.write_all(&isolation.encode_to_vec())?;
+    reader.shutdown(Shutdown::Write)?;
+
+    let mut answer = Vec::new();
+    let mut piece = [0; 4_096];
+    while answer.len() <= MAX_STACKS_BYTES {
+        reader.set_read_timeout(Some(time_until(deadline)?))?;
+        match reader.read(&mut piece) {
+            Ok(0) => break,
+            Ok(length) => answer.extend_from_slice(&piece[..length]),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(_) => return Err(StacksError::NoAnswer),
+        }
+    }
+
+    if answer.is_empty() {
+        return Err(StacksError::NoAnswer);
+    }
+    if answer.len() > MAX_STACKS_BYTES {
+        answer.truncate(MAX_STACKS_BYTES);
+        answer.extend_from_slice(b"...\n");
+    }
+    Ok(String::from_utf8_lossy(&answer).into_owned())
+}
+
+fn time_until(deadline: Instant) -> Result<Duration, StacksError> {
+    let left = deadline.saturating_duration_since(Instant::now());
+    if left.is_zero() {
+        return Err(StacksError::Timeout);
+    }
+    Ok(left)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn an_interpreter_is_known_by_the_name_of_its_file() {
+        for (file, expected) in [
+            ("python", Some(Interpreter::CPython)),
+            ("python3.12 (deleted)", Some(Interpreter::CPython)),
+            ("libpython3.10.so.1.0", Some(Interpreter::CPython)),
+            ("python3.13t", Some(Interpreter::Other)),
+            ("libpython3.14t.so.1.0", Some(Interpreter::Other)),
+            ("libpypy3.11-c.so", Some(Interpreter::Other)),
+            ("python-lint", None),
+            ("libc.so.6", None),
+        ] {
+            assert_eq!(interpreter_named(file), expected, "{file}");
+        }
+    }
+
+    #[test]
+    fn a_reader_that_hangs_is_given_up_at_the_deadline() {
+        let (mut ours, _theirs) = UnixStream::pair().unwrap();
+        let deadline = Instant::now() + Duration::from_millis(20);
+
+        let answer = ask(&mut ours, &TaskIsolation::default(), deadline);
+
+        assert!(matches!(answer, Err(StacksError::Timeout)), "{answer:?}");
+    }
+
+    #[test]
+    fn a_long_answer_is_cut_off() {
+        let (mut ours, mut theirs) = UnixStream::pair().unwrap();
+        theirs.write_all(&[b'x'; 2 * MAX_STACKS_BYTES]).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+
+        let answer = ask(&mut ours, &TaskIsolation::default(), deadline).unwrap();
+
+        assert_eq!(answer, "x".repeat(MAX_STACKS_BYTES) + "...\n");
+    }
 }

@@ -6,7 +6,7 @@ use super::{at_most, descriptors::Descriptors, one_line};
 use crate::{system::waits::state_of, watch::memory};
 
 /// The most threads of one process that are read.
-const MAX_THREADS: usize = 256;
+const MAX_THREADS: usize = 1_024;
 /// The most kinds of activity that are listed for one process.
 const MAX_ACTIVITIES: usize = 6;
 
@@ -54,84 +54,152 @@ const OTHER_CALLS: &[(libc::c_long, &str)] = &[
     (libc::SYS_pause, "pause"),
 ];
 
-/// What a process's threads do. The rarest comes first, since idle pools have many threads.
-pub(super) fn activities_of(pid: i32, descriptors: &Descriptors) -> Vec<String> {
-    let mut counts = BTreeMap::<String, usize>::new();
-    for (_, thread) in of_process(pid) {
-        if let Some(activity) = activity_of(&thread, descriptors) {
-            *counts.entry(activity).or_default() += 1;
+/// One look at the threads of a process.
+pub(super) struct Threads {
+    read: Vec<Thread>,
+    /// The number of threads beyond [`MAX_THREADS`].
+    unread: usize,
+}
+
+struct Thread {
+    /// The letter of its state.
+    state: char,
+    call: Option<SystemCall>,
+    /// The kernel's function in which it waits.
+    function: Option<String>,
+}
+
+/// The system call in which a thread waits.
+#[derive(Clone, Copy)]
+struct SystemCall {
+    number: libc::c_long,
+    first_argument: u64,
+}
+
+impl Threads {
+    /// Empty if the process is gone.
+    pub fn of(pid: i32) -> Self {
+        let mut entries = fs::read_dir(format!("/proc/{pid}/task"))
+            .into_iter()
+            .flatten()
+            .map_while(Result::ok);
+        let read = entries
+            .by_ref()
+            .take(MAX_THREADS)
+            .filter_map(|entry| Thread::at(&entry.path().to_string_lossy()))
+            .collect();
+
+        Self {
+            read,
+            unread: entries.count(),
         }
     }
 
-    let mut activities: Vec<_> = counts.into_iter().collect();
-    activities.sort_by_key(|(_, threads)| *threads);
-
-    let words = |(activity, threads): (String, usize)| match threads {
-        1 => activity,
-        _ => format!("{threads} threads {activity}"),
-    };
-    at_most(activities.into_iter().map(words).collect(), MAX_ACTIVITIES)
-}
-
-/// The id and the directory of each of a process's threads.
-pub(super) fn of_process(pid: i32) -> Vec<(i32, String)> {
-    let entries = fs::read_dir(format!("/proc/{pid}/task"))
-        .into_iter()
-        .flatten();
-    let ids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
-
-    ids.take(MAX_THREADS)
-        .map(|id| (id, format!("/proc/{pid}/task/{id}")))
-        .collect()
-}
-
-/// What the thread with this directory in `/proc` does, as in `waiting in read on pipe:[4711] [pipe_read]`.
-fn activity_of(thread: &str, descriptors: &Descriptors) -> Option<String> {
-    let mut activity = match state_of(thread)? {
-        'R' => return Some("running".to_owned()),
-        'T' => return Some("stopped by a signal".to_owned()),
-        't' => return Some("stopped by a debugger".to_owned()),
-        'Z' | 'X' => return Some("exited".to_owned()),
-        'D' => "waiting uninterruptibly".to_owned(),
-        _ => "waiting".to_owned(),
-    };
-
-    if let Some(call) = system_call_of(thread, descriptors) {
-        activity += &format!(" in {call}");
+    /// The descriptors on which threads wait.
+    pub fn awaited_descriptors(&self) -> Vec<u64> {
+        let calls = self.read.iter().filter_map(|thread| thread.call);
+        calls
+            .filter(|call| call.name_in(FILE_CALLS).is_some())
+            .map(|call| call.first_argument)
+            .collect()
     }
-    if let Some(function) = read_protected(&format!("{thread}/wchan")) {
-        activity += &format!(" [{}]", one_line(&function));
+
+    /// What the threads do. The rarest comes first, since idle pools have many threads.
+    pub fn activities(&self, descriptors: &Descriptors) -> Vec<String> {
+        let mut counts = BTreeMap::<String, usize>::new();
+        for thread in &self.read {
+            *counts.entry(thread.activity(descriptors)).or_default() += 1;
+        }
+
+        let mut activities: Vec<_> = counts.into_iter().collect();
+        activities.sort_by_key(|(_, threads)| *threads);
+
+        let words = |(activity, threads): (String, usize)| match threads {
+            1 => activity,
+            _ => format!("{threads} threads {activity}"),
+        };
+        let mut lines = at_most(activities.into_iter().map(words).collect(), MAX_ACTIVITIES);
+        if self.unread > 0 {
+            lines.push(format!("and {} that were not read", self.unread));
+        }
+        lines
     }
-    Some(activity)
 }
 
-/// The system call in which a thread waits, with the file that it concerns.
-fn system_call_of(thread: &str, descriptors: &Descriptors) -> Option<String> {
-    let (number, arguments) = system_call(thread)?;
+impl Thread {
+    /// The thread with this directory in `/proc`; `None` if it is gone.
+    fn at(directory: &str) -> Option<Self> {
+        let mut thread = Self {
+            state: state_of(directory)?,
+            call: None,
+            function: None,
+        };
+        if thread.words_unless_waiting().is_none() {
+            thread.call = SystemCall::of(directory);
+            thread.function = read_protected(&format!("{directory}/wchan"));
+        }
+        Some(thread)
+    }
 
-    let name_in = |calls: &[(libc::c_long, &str)]| {
-        let call = calls.iter().find(|(known, _)| *known == number);
-        call.map(|(_, name)| (*name).to_owned())
-    };
-    let Some(name) = name_in(FILE_CALLS) else {
-        return Some(name_in(OTHER_CALLS).unwrap_or_else(|| format!("system call {number}")));
-    };
+    fn words_unless_waiting(&self) -> Option<&'static str> {
+        match self.state {
+            'R' => Some("running"),
+            'T' => Some("stopped by a signal"),
+            't' => Some("stopped by a debugger"),
+            'Z' | 'X' => Some("exited"),
+            _ => None,
+        }
+    }
 
-    Some(format!(
-        "{name} on {}",
-        descriptors.name_of(*arguments.first()?)
-    ))
+    /// As in `waiting in read on pipe:[4711] [pipe_read]`.
+    fn activity(&self, descriptors: &Descriptors) -> String {
+        if let Some(words) = self.words_unless_waiting() {
+            return words.to_owned();
+        }
+
+        let mut activity = match self.state {
+            'D' => "waiting uninterruptibly".to_owned(),
+            _ => "waiting".to_owned(),
+        };
+        if let Some(call) = self.call {
+            activity += &format!(" in {}", call.words(descriptors));
+        }
+        if let Some(function) = &self.function {
+            activity += &format!(" [{}]", one_line(function));
+        }
+        activity
+    }
 }
 
-/// The number and the arguments of the system call in which a thread waits.
-pub(super) fn system_call(thread: &str) -> Option<(libc::c_long, Vec<u64>)> {
-    let text = read_protected(&format!("{thread}/syscall"))?;
-    let mut words = text.split_ascii_whitespace();
-    let number: libc::c_long = words.next()?.parse().ok()?;
-    let arguments = words.map_while(|word| u64::from_str_radix(word.strip_prefix("0x")?, 16).ok());
+impl SystemCall {
+    fn of(thread: &str) -> Option<Self> {
+        let text = read_protected(&format!("{thread}/syscall"))?;
+        let mut words = text.split_ascii_whitespace();
+        let number: libc::c_long = words.next()?.parse().ok()?;
+        let first_argument = u64::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok()?;
 
-    // The number is -1 outside a call.
-    (number >= 0).then(|| (number, arguments.collect()))
+        // The number is -1 outside a call.
+        (number >= 0).then_some(Self {
+            number,
+            first_argument,
+        })
+    }
+
+    fn name_in(self, calls: &[(libc::c_long, &'static str)]) -> Option<&'static str> {
+        let call = calls.iter().find(|(known, _)| *known == self.number);
+        call.map(|(_, name)| *name)
+    }
+
+    /// The call's name, with the file that it concerns.
+    fn words(self, descriptors: &Descriptors) -> String {
+        if let Some(name) = self.name_in(FILE_CALLS) {
+            return format!("{name} on {}", descriptors.name_of(self.first_argument));
+        }
+        match self.name_in(OTHER_CALLS) {
+            Some(name) => name.to_owned(),
+            None => format!("system call {}", self.number),
+        }
+    }
 }
 
 /// Reads a file that needs the right to trace its process. Without that right, `wchan` holds `0`.
