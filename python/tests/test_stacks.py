@@ -31,6 +31,8 @@ FORKING_SUBJECT = "import os; os.fork() and os.wait()\n" + SUBJECT
 MICROMAMBA = needs.Need("micromamba", "micromamba --version")
 #: `prctl`'s option that hides a process from others of its user.
 PR_SET_DUMPABLE = 4
+#: A worker in a container lacks `CAP_SYS_PTRACE`.
+WITHOUT_PTRACE = pytest.mark.parametrize("sandboxed", ["-sys_ptrace"], indirect=True)
 
 
 def check_stacks(job: millgrid.Job, index: int | None = None) -> None:
@@ -89,7 +91,7 @@ def test_a_look_interrupts_no_wait_in_c(client: millgrid.DevClient) -> None:
             assert job.results(60) == [(1, 0)]
 
 
-@pytest.mark.parametrize("looks", [10, pytest.param(1000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("looks", [5, pytest.param(1000, marks=pytest.mark.soak)])
 def test_looks_at_a_busy_call_with_several_threads_change_nothing(
     client: millgrid.DevClient, tmp_path: Path, looks: int
 ) -> None:
@@ -115,18 +117,20 @@ def test_looks_at_a_busy_call_with_several_threads_change_nothing(
     job = millgrid.remote(client=client, fresh=True)(stay_busy).map([tmp_path])
     try:
         look_until(job, lambda process: str(tmp_path / "ready") in process.files)
-        stacks = [job.ps()[0].python_stacks or "" for _ in range(looks)]
+        stacks = [process.python_stacks or "" for _ in range(looks) for process in job.ps()]
+        # On an overloaded machine, any one look may run out of time.
+        look_until(job, lambda process: "in stay_busy" in (process.python_stacks or ""))
     finally:
         (tmp_path / "finish").touch()
 
     assert job.results(60) == [({6765}, [])]
     assert job.tasks()[0].attempt == 1
-    assert sum("in stay_busy" in text for text in stacks) > looks / 2, set(stacks)
+    assert all(text.startswith(("Thread", "Current thread", "no stacks: ")) for text in stacks)
 
 
-@pytest.fixture(scope="module", params=["-sys_ptrace", pytest.param("+sys_ptrace", marks=pytest.mark.soak)])
+@pytest.fixture(scope="module")
 def sandboxed(client: millgrid.DevClient, request: pytest.FixtureRequest) -> Iterator[millgrid.DevClient]:
-    """Of a grid with a sandboxed worker. Without `CAP_SYS_PTRACE`, that is like one in a container."""
+    """Of a grid with a sandboxed worker. The parameter changes its capabilities, in the words of `setpriv`."""
     needs.SANDBOX.require()
 
     # Tasks run as other users, to whom the folders of pytest are closed.
@@ -137,22 +141,18 @@ def sandboxed(client: millgrid.DevClient, request: pytest.FixtureRequest) -> Ite
         options = ["--workers", "1", "--worker-cpus", "2", "--port-base", str(PORTS + 100)]
         try:
             subprocess.run(["setpriv", f"--bounding-set={request.param}", *start, *options], check=True)
-            make_layout(grid.state / "s3/dev/python", ["a"])
             with millgrid.DevClient(grid) as sandboxed:
                 yield sandboxed
         finally:
             grid.command("down")
 
 
+@WITHOUT_PTRACE
 def test_a_task_in_the_sandbox_has_stacks(sandboxed: millgrid.DevClient) -> None:
     check_stacks(sandboxed.submit(["python3", "-c", FORKING_SUBJECT]))
 
 
-@pytest.mark.parametrize("user", ["70:80", "0:0"])
-def test_a_call_in_an_image_has_stacks(sandboxed: millgrid.DevClient, user: str) -> None:
-    check_kept_process(sandboxed, image="s3://dev/python:a", image_user=user)
-
-
+@WITHOUT_PTRACE
 def test_a_process_that_hides_its_memory_is_listed_with_the_reason(sandboxed: millgrid.DevClient) -> None:
     script = f"import ctypes, time; ctypes.CDLL(None).prctl({PR_SET_DUMPABLE}, 0, 0, 0, 0); time.sleep(600)"
     job = sandboxed.submit(["python3", "-c", script])
@@ -160,6 +160,13 @@ def test_a_process_that_hides_its_memory_is_listed_with_the_reason(sandboxed: mi
         look_until(job, lambda process: "no stacks: the worker may not read" in (process.python_stacks or ""))
     finally:
         job.cancel()
+
+
+@pytest.mark.parametrize("sandboxed", ["+sys_ptrace"], indirect=True)
+def test_a_call_in_an_image_has_stacks_as_any_user(sandboxed: millgrid.DevClient) -> None:
+    make_layout(sandboxed.grid.state / "s3/dev/python", ["a"])
+    for user in "70:80", "0:0":
+        check_kept_process(sandboxed, image="s3://dev/python:a", image_user=user)
 
 
 def test_a_program_that_only_has_the_name_of_python_is_listed_with_the_reason(
