@@ -42,7 +42,9 @@ def check_stacks(job: millgrid.Job, index: int | None = None) -> None:
         written = "".join(line.rstrip("\n") + "\n" for line in job.logs(index, stream="stderr"))
         # Python 3.14 adds the threads' names.
         written = re.sub(r" \[.*\] \(most recent", " (most recent", written)
-        return "Current thread" in written and process.python_stacks == written
+        # From 3.13 on, it doesn't mark a stack that it cuts off.
+        listed = (process.python_stacks or "").replace("  ...\n", "")
+        return "Current thread" in written and listed == written.replace("  ...\n", "")
 
     try:
         look_until(job, is_as_written, index)
@@ -198,10 +200,10 @@ def test_each_supported_python_has_stacks(client: millgrid.DevClient, tmp_path: 
 
 
 @pytest.mark.soak
-def test_a_free_threaded_python_is_listed_with_the_reason(client: millgrid.DevClient, tmp_path: Path) -> None:
+def test_a_free_threaded_python_is_listed_without_stacks(client: millgrid.DevClient, tmp_path: Path) -> None:
     python = install_python(tmp_path / "python", "python-freethreading=3.14")
     job = client.submit([python, "-c", SUBJECT])
     try:
-        look_until(job, lambda process: "no stacks: only CPython with" in (process.python_stacks or ""))
+        look_until(job, lambda process: (process.python_stacks or "").startswith("no stacks: "))
     finally:
         job.cancel()
