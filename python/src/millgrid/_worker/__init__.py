@@ -13,7 +13,6 @@ PROGRAM = (
     "state.py",
     "versions.py",
     "failures.py",
-    "stacks.py",
     "ending.py",
     "crashes.py",
     "bulk.py",
