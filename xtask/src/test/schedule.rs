@@ -20,6 +20,9 @@ use super::{
 };
 use crate::{cpu_time, process::Interrupt, python::NoPyPi, tools, workspace::Workspace};
 
+/// The name under which the build is reported, like a step.
+const BUILD: &str = "build";
+
 /// The nice value of the background lane.
 const LOWEST_PRIORITY: i32 = 19;
 
@@ -81,7 +84,7 @@ pub fn run(
     let context = StepContext {
         workspace,
         interrupt,
-        step: "build",
+        step: BUILD,
         logs: &logs,
         time_limit: suite.time_limit,
         filter,
@@ -140,7 +143,7 @@ fn build_and_run(
         }
     };
     results.push(StepResult {
-        name: context.step,
+        name: BUILD,
         tally,
         cost,
     });
