@@ -43,7 +43,7 @@ use crate::{Outcome, Rejection, State, apply::Transition, limits};
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
-pub const NEWEST_RULES: u32 = 13;
+pub const NEWEST_RULES: u32 = 14;
 const _: () = assert!(
     proto::skew::NEWEST_FIELD_RULES <= NEWEST_RULES,
     "a field of spec.proto needs newer rules"
