@@ -131,7 +131,7 @@ impl State {
             reasons.insert(0, reason);
         } else if waits_only_for_workers
             && self.has_eviction_right(job)
-            && self.awaits_trial_to_evict(job, &requirements)
+            && self.awaits_trial_to_evict(id, &requirements)
         {
             why_not_preempting = Some("it preempts nothing until a trial has failed".to_owned());
         } else if waits_only_for_workers {

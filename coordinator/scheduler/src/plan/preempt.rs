@@ -185,7 +185,7 @@ impl<'s> Planner<'s> {
         }
 
         let job = self.job(head.job_id());
-        if self.has_untried_room(job, head.requirements()) {
+        if self.has_untried_room(head.job_id(), head.requirements()) {
             return false;
         }
 

@@ -13,7 +13,7 @@ use self::timing::{AwaitedWorkers, PausedJob};
 use super::{Planner, lanes::Head};
 use crate::{
     Feature, State,
-    job::{Job, Streak},
+    job::Streak,
     resources::requirements::{Requirements, UnmetRequirement},
     state::indexes::Bucket,
 };
@@ -28,9 +28,9 @@ pub(super) struct Trials<'s> {
 
 impl State {
     /// Whether a job evicts nothing, because a worker that is paused for it has room and has failed no trial.
-    pub(crate) fn awaits_trial_to_evict(&self, job: &Job, requirements: &Requirements) -> bool {
+    pub(crate) fn awaits_trial_to_evict(&self, id: u64, requirements: &Requirements) -> bool {
         !requirements.paused_workers.is_empty()
-            && Planner::of_responsive(self).has_untried_room(job, requirements)
+            && Planner::of_responsive(self).has_untried_room(id, requirements)
     }
 }
 
@@ -50,7 +50,8 @@ impl<'s> Planner<'s> {
     }
 
     fn place_trial_on(&mut self, head: &Head<'s>, paused: &PausedJob<'s>, streak: &Streak) -> bool {
-        let Some(worker) = self.paused_worker_with_room(paused.requirements, streak) else {
+        let Some(worker) = self.paused_worker_with_room(paused.id, paused.requirements, streak)
+        else {
             return false;
         };
         if self.has_planned_trial(paused, worker) || !self.is_due(paused.pause_end_ms(streak)) {
@@ -91,15 +92,18 @@ impl<'s> Planner<'s> {
         (is_paused && requirements.fit_into(&descriptor.capacity)).then_some(position)
     }
 
+    /// Like [`Self::paused_worker`], if the worker has room beside the reservations that the job doesn't pass.
     fn paused_worker_with_room(
         &self,
+        job_id: u64,
         requirements: &Requirements,
         streak: &Streak,
     ) -> Option<usize> {
         let position = self.paused_worker(requirements, streak)?;
+        let job = self.contender(job_id, requirements);
 
         let mut shapes = requirements.shapes.iter();
-        let has_room = shapes.any(|shape| self.workers[position].fits(requirements, shape));
+        let has_room = shapes.any(|shape| self.has_capacity(&job, &self.workers[position], shape));
         has_room.then_some(position)
     }
 
@@ -112,19 +116,22 @@ impl<'s> Planner<'s> {
     }
 
     fn alternative_for_trial(&self, head: &Head<'s>, worker: usize) -> Option<usize> {
-        let requirements = head.requirements();
-        let mut shapes = requirements.shapes.iter();
+        let job = self.contender(head.job_id(), head.requirements());
+        let mut shapes = job.requirements.shapes.iter();
         shapes.position(|shape| {
-            self.workers[worker].fits(requirements, shape) && self.allowance(head, shape) > 0
+            self.has_capacity(&job, &self.workers[worker], shape) && self.allowance(head, shape) > 0
         })
     }
 
     /// Whether a worker that is paused for a job has room for it, and has failed no trial. The pause may be a false alarm,
     /// and a victim would only start again on that worker.
-    pub(super) fn has_untried_room(&self, job: &Job, requirements: &Requirements) -> bool {
-        let mut untried = job.pauses().filter(|streak| streak.failed_trials == 0);
-        untried.any(|streak| self.paused_worker_with_room(requirements, streak).is_some())
-            && self.state.has(Feature::SteadyTrials)
+    pub(super) fn has_untried_room(&self, id: u64, requirements: &Requirements) -> bool {
+        let pauses = self.job(id).pauses();
+        let mut untried = pauses.filter(|streak| streak.failed_trials == 0);
+        untried.any(|streak| {
+            self.paused_worker_with_room(id, requirements, streak)
+                .is_some()
+        }) && self.state.has(Feature::SteadyTrials)
     }
 
     /// Whether a head stands behind a job of its bucket that fits nowhere, and is looked at only for a trial.
@@ -140,15 +147,18 @@ impl<'s> Planner<'s> {
             return false;
         }
 
-        let job = self.job(head.job_id());
-        let mut pauses = job.pauses();
-        if !pauses.any(|streak| self.paused_worker_with_room(requirements, streak).is_some()) {
+        let id = head.job_id();
+        let mut pauses = self.job(id).pauses();
+        if !pauses.any(|streak| {
+            self.paused_worker_with_room(id, requirements, streak)
+                .is_some()
+        }) {
             return false;
         }
 
         // A job that puts off its evictions must not hold up those of the next one.
         let puts_off_evictions =
-            self.queue(head.bucket).may_evict && self.has_untried_room(job, requirements);
+            self.queue(head.bucket).may_evict && self.has_untried_room(id, requirements);
         if !puts_off_evictions {
             self.trials.served.insert(head.bucket);
         }

@@ -57,11 +57,11 @@ impl State {
         worker
     }
 
-    /// The failed tasks of a job for which their workers are the likely cause; `None` if there are none.
+    /// The failed tasks of a job for which their workers are the likely cause; `None` if there are none. Until a task has
+    /// succeeded on another worker, bad rows explain the failures as well.
     pub fn worker_failures(&self, id: u64) -> Option<v1::WorkerFailures> {
         let job = self.jobs.get(id)?;
-        let may_work_elsewhere = job.counts.succeeded > 0 || job.counts.active() > 0;
-        if job.counts.failed == 0 || job.settings.nodes() > 0 || !may_work_elsewhere {
+        if job.counts.failed == 0 || job.counts.succeeded == 0 || job.settings.nodes() > 0 {
             return None;
         }
 
@@ -74,6 +74,12 @@ impl State {
         }
 
         let workers: BTreeSet<&str> = failed.iter().map(|task| task.worker).collect();
+        let mut succeeded = self.placed_tasks(job, TaskPhase::Succeeded);
+        let works_elsewhere = succeeded.any(|task| !workers.contains(task.worker));
+        if !works_elsewhere {
+            return None;
+        }
+
         let indexes = failed.iter().filter_map(|task| job.index_of(task.ordinal));
         Some(v1::WorkerFailures {
             workers: workers.into_iter().map(str::to_owned).collect(),
@@ -84,7 +90,7 @@ impl State {
 
     /// Whether all failed tasks ran on one worker, and all succeeded ones on others. This outlasts the worker's streak.
     fn has_one_failing_worker(&self, job: &Job, failed: &[PlacedTask]) -> bool {
-        if failed.len() < limits::STREAK_FAILURES as usize || job.counts.succeeded == 0 {
+        if failed.len() < limits::STREAK_FAILURES as usize {
             return false;
         }
 

@@ -24,6 +24,8 @@ pub(super) struct PausedJob<'s> {
     pub grown: Option<u32>,
     /// The job runs on no other worker, and none is on its way.
     pub is_stranded: bool,
+    /// A worker that could take a task is on its way.
+    awaits_worker: bool,
     /// Whether the rules have [`Feature::SteadyTrials`].
     pub has_steady_trials: bool,
 }
@@ -76,9 +78,9 @@ impl PausedJob<'_> {
             return Some(end_ms);
         }
 
-        let looks_like_chance = self.has_steady_trials
-            && !streak.is_long()
-            && streak.failures < self.job.counts.succeeded;
+        let is_outnumbered = !streak.is_long() && streak.failures < self.job.counts.succeeded;
+        let is_single = streak.failures == 1 && !self.awaits_worker;
+        let looks_like_chance = self.has_steady_trials && (is_single || is_outnumbered);
         looks_like_chance.then(|| end_ms.max(streak.weighing_ms()))
     }
 }
@@ -110,9 +112,8 @@ impl<'s> Planner<'s> {
 
         let job = self.job(id);
         let has_steady_trials = self.state.has(Feature::SteadyTrials);
-        let is_stranded = has_steady_trials
-            && !self.runs_elsewhere(id, job)
-            && !self.awaits_worker_for(requirements);
+        let awaits_worker = self.awaits_worker_for(requirements);
+        let is_stranded = has_steady_trials && !awaits_worker && !self.runs_elsewhere(id, job);
 
         Some(PausedJob {
             state: self.state,
@@ -122,6 +123,7 @@ impl<'s> Planner<'s> {
             requirements,
             grown,
             is_stranded,
+            awaits_worker,
             has_steady_trials,
         })
     }
@@ -165,7 +167,7 @@ impl<'s> Planner<'s> {
     fn next_trial_on(&mut self, paused: &PausedJob<'s>, streak: &Streak) -> Option<NextTrial> {
         let worker = self.paused_worker(paused.requirements, streak)?;
         let has_room = self
-            .paused_worker_with_room(paused.requirements, streak)
+            .paused_worker_with_room(paused.id, paused.requirements, streak)
             .is_some();
         if paused.open_since_ms(streak).is_some() && !(has_room && paused.is_stranded) {
             return Some(NextTrial::Running);
