@@ -290,10 +290,8 @@ impl Core {
     /// With [`Settings::lazy_pools`], the local time before which a leader without input grants, evicts, starts and stops
     /// nothing. The expiry of sessions is not considered.
     pub fn wake_ms(&self) -> Option<u64> {
-        let planning = self
-            .planning
-            .wake_ms()
-            .filter(|_| !self.sessions.heard().is_empty());
+        let plans = !self.sessions.heard().is_empty() || self.state().reserves_without_workers();
+        let planning = self.planning.wake_ms().filter(|_| plans);
         let local = |log_ms: u64| {
             self.context
                 .now_ms()

@@ -293,6 +293,8 @@ impl<'s> Planner<'s> {
             }
         }
 
+        self.wake_at(self.next_lending_ms());
+
         Plan {
             reservations: self.reservation_changes(),
             gangs: self.gangs.grants,

@@ -201,7 +201,7 @@ pub enum Feature {
     SteadyTrials,
     /// The end of an attempt has the durations of its phases, what it waited for, and its mapped files.
     Profiles,
-    /// A job without workers may keep its part of the limits while a pool grows for it.
+    /// A reservation may have the mark `is_for_pool`, which only the planner of release 0.7.0 sets and reads.
     LimitsForPools,
 }
 

@@ -177,9 +177,11 @@ impl Planning {
         plan
     }
 
-    /// Whether the last plan is decided, planning isn't paused, and some session may get grants.
+    /// Whether the last plan is decided, planning isn't paused, and some session may get grants or a job may reserve.
     fn may_plan(&self, context: &Context, heard: &BTreeSet<u64>) -> bool {
-        self.in_flight == 0 && context.now_ms() >= self.not_before_ms && !heard.is_empty()
+        self.in_flight == 0
+            && context.now_ms() >= self.not_before_ms
+            && (!heard.is_empty() || context.state().reserves_without_workers())
     }
 
     /// Proposes a `Tick` once time alone may allow more, because the state's time moves only with an entry.

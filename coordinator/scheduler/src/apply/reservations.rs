@@ -10,7 +10,7 @@ use crate::{
     sharing::reservations::QueueReservation,
 };
 
-/// Whether a command stores a reservation that is made so that a pool can grow.
+/// Whether a command stores a reservation with the mark of [`Feature::LimitsForPools`].
 pub(super) fn keeps_limits_for_pool(command: &Command) -> bool {
     let Command::ChangeReservations(change) = command else {
         return false;

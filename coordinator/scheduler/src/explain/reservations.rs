@@ -31,12 +31,15 @@ impl Barrier {
                 limit_ms / 60_000
             ),
         };
-        reason(
-            kind,
-            workers,
-            format!("{subject} reserved for job {}, {why}", self.job),
-            advice,
-        )
+
+        let mut detail = format!("{subject} reserved for job {}, {why}", self.job);
+        if let Some(lends_in_ms) = self.lends_in_ms {
+            detail += &format!(
+                ", and which lends it in {} at the earliest",
+                span(lends_in_ms)
+            );
+        }
+        reason(kind, workers, detail, advice)
     }
 }
 
@@ -62,8 +65,13 @@ impl State {
 
     /// A clause for the summary of a job that has a reservation.
     pub(super) fn remark_on_reservation(&self, id: u64) -> Option<String> {
-        let start = self.expected_start(id)?;
-        Some(if !start.is_known() {
+        let room = self.reserved_room(id)?;
+        let start = room.start;
+
+        Some(if !start.is_known() && room.lends_by_age {
+            "; its part of the limits is reserved, and a later task may borrow it once it has waited for the patience and twice that task's run time"
+                .to_owned()
+        } else if !start.is_known() {
             "; it has a reservation, but others may use the room while it waits for an older reservation, a slow pool or a task whose end is unknown"
                 .to_owned()
         } else if start.is_certain && start.due_ms > self.time_ms {

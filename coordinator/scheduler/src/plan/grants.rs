@@ -262,6 +262,9 @@ impl<'s> Planner<'s> {
             granted.grown += tasks;
             self.preempting.placed.insert((head.job_id(), ordinal));
         }
+        if self.use_credit(head, tasks) {
+            return;
+        }
 
         let shape = &head.requirements().shapes[alternative];
         let usage = self

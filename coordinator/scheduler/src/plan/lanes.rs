@@ -70,8 +70,18 @@ impl<'s> Head<'s> {
         self.bucket.requirements.nodes > 0
     }
 
+    /// Whether no job comes before this one in its bucket.
+    pub fn is_first(&self, state: &State) -> bool {
+        match self.grown {
+            None => state.indexes.ready[self.bucket].get_min() == Some(self.turn),
+            Some(ordinal) => {
+                state.indexes.grown[self.bucket].get_min() == Some(&(self.turn, ordinal))
+            }
+        }
+    }
+
     /// The job or task that follows this one in its bucket.
-    fn successor(&self, state: &State) -> Option<Self> {
+    pub fn successor(&self, state: &State) -> Option<Self> {
         match self.grown {
             None => {
                 let (priority, job_id) = self.turn;

@@ -30,7 +30,7 @@ pub struct Offer {
     pub zones: Vec<String>,
 }
 
-/// What the waiting multi-node jobs, and the reservations under shared limits, need of the pools.
+/// What the waiting multi-node jobs and the reservations need of the pools.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct GangDemand {
     /// The machines to start, the most urgent first.
@@ -65,9 +65,13 @@ pub struct WantedLaunch {
 impl State {
     /// The needs of the waiting multi-node jobs, given the workers that are `heard`. `offers` are in the order of preference.
     pub fn gang_demand(&self, heard: &BTreeSet<u64>, offers: &[Offer], now_ms: u64) -> GangDemand {
+        let spared = self.sessions_on_credit(heard);
         let jobs = gangs_in_turn(self);
         if jobs.is_empty() {
-            return GangDemand::default();
+            return GangDemand {
+                spared,
+                ..GangDemand::default()
+            };
         }
 
         let mut sources = Vec::new();
@@ -80,7 +84,10 @@ impl State {
         for gang in jobs.into_iter().take(jobs_in_budget) {
             survey.serve(gang.id, gang.job);
         }
-        survey.into_demand()
+
+        let mut demand = survey.into_demand();
+        demand.spared.extend(spared);
+        demand
     }
 }
 

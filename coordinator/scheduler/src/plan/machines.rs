@@ -22,7 +22,7 @@ const BUDGET: usize = 6_000;
 /// The most buckets, and the most jobs, whose work is added up.
 const MAX_SUMMED_ITEMS: usize = 1_000;
 /// The assumed run time of a task of which nothing is known: 10 minutes.
-const UNKNOWN_MS: u64 = 600_000;
+pub(super) const UNKNOWN_MS: u64 = 600_000;
 
 /// The demand of the queued tasks on one group of a pool.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -289,6 +289,7 @@ impl<'s> Planner<'s> {
         planner.steps_left = BUDGET + planner.workers.len();
 
         planner.take_up_reservations();
+        planner.give_credits();
         planner.serve_new_machines();
 
         let booting_machines = booting.iter().flat_map(|(_, machines)| machines);

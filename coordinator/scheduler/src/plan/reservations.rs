@@ -1,7 +1,8 @@
 //! Reservations in a plan. A job that can't start in its turn reserves what it waits for: a part of a limit (module
 //! `allowance`), or workers and places in a pool (module `choice`), for which other machines may have to stop (module
 //! `shared_limit`). Every plan estimates its start anew (module `start`), and decides who may use the room meanwhile (module `access`).
-//! Module `overtaken` has the jobs for which a limit and a worker are never free together.
+//! A job whose workers are scarce (module `scarce`) lends its part of the limits only by its age (module `lending`), and
+//! still gets a machine meanwhile (module `credit`). Module `turns` bounds the number of reservations.
 //!
 //! A new reservation binds only the jobs that its plan serves later. It enters the log once one of them wants the room, and
 //! from then on binds them whatever their fair share.
@@ -10,9 +11,12 @@ mod access;
 mod allowance;
 mod candidate;
 mod choice;
-mod overtaken;
+mod credit;
+mod lending;
+mod scarce;
 mod shared_limit;
 mod start;
+mod turns;
 
 use std::{
     cell::{Cell, OnceCell},
@@ -27,26 +31,29 @@ pub(super) use self::access::{Contender, ReservationScope};
 use self::{
     allowance::Stage,
     choice::Choice,
+    credit::Credit,
+    lending::Parts,
+    scarce::ComingMachines,
     start::{Clock, NO_TIME_LIMIT, Start},
+    turns::Line,
 };
 pub(super) use self::{
     allowance::UNLIMITED,
     shared_limit::{BlockedSite, LimitRoom, Obstacle},
 };
 use super::{
-    Planner,
+    Planner, earliest,
     gangs::{Site, SiteName},
     grants::Allotment,
     lanes::Head,
     worker::ReservedCapacity,
 };
 use crate::{
-    limits,
     resources::{
         pools::{PoolCapacity, Size},
         requirements::Requirements,
     },
-    state::indexes::Indexes,
+    state::indexes::{Bucket, Indexes},
 };
 
 /// A reservation as one plan sees it.
@@ -59,14 +66,53 @@ pub(super) struct PlannedReservation<'s> {
     stage: Stage,
     /// The last stage that is reserved. It lies beyond `stage` while later jobs use the job's part of a limit.
     reach: Stage,
-    /// The reservation was made so that a pool can grow for the job, and keeps the limits only for a short time.
-    is_for_pool: bool,
+    /// What the job keeps of its limits by its age. It is worked out when another job asks for them.
+    parts: OnceCell<Option<Parts>>,
+    /// The first log time at which the age lets in a task that it has kept out.
+    lends_ms: Cell<Option<u64>>,
     is_stored: bool,
     /// Whether a new reservation is worth an entry in the log.
     matters: Cell<bool>,
 }
 
-impl PlannedReservation<'_> {
+impl<'s> PlannedReservation<'s> {
+    /// A reservation that isn't in the log, and isn't worth an entry yet.
+    fn new(
+        holder: Contender<'s>,
+        grown: Option<u32>,
+        clock: Clock,
+        stage: Stage,
+        choice: Choice,
+    ) -> Self {
+        let reach = if choice.sessions.is_empty() && choice.site_name().is_none() {
+            stage
+        } else {
+            Stage::Workers
+        };
+
+        Self {
+            holder,
+            choice,
+            grown,
+            clock,
+            stage,
+            reach,
+            parts: OnceCell::new(),
+            lends_ms: Cell::new(None),
+            is_stored: false,
+            matters: Cell::new(false),
+        }
+    }
+
+    /// The same turn and age, with other room.
+    fn moved_to(&self, stage: Stage, choice: Choice) -> Self {
+        Self {
+            is_stored: self.is_stored,
+            matters: self.matters.clone(),
+            ..Self::new(self.holder, self.grown, self.clock, stage, choice)
+        }
+    }
+
     /// Whether the start is so near that tasks without a time limit are kept out.
     pub fn is_near(&self) -> bool {
         self.clock.is_near(&self.choice.start)
@@ -82,9 +128,11 @@ impl PlannedReservation<'_> {
         end_ms <= self.choice.start.backfill_ms
     }
 
-    /// Whether the reservation was made so that a pool can grow, and has no worker yet.
-    fn awaits_pool(&self) -> bool {
-        self.is_for_pool && self.choice.sessions.is_empty()
+    /// Whether a job of single tasks has reserved nothing but parts of its limits.
+    fn has_only_parts(&self) -> bool {
+        !self.holder.is_multi_node()
+            && self.choice.sessions.is_empty()
+            && self.choice.site_name().is_none()
     }
 
     /// Notes that another task wants the room.
@@ -103,7 +151,7 @@ impl PlannedReservation<'_> {
             pool: site.pool.to_owned(),
             zone: site.zone.to_owned(),
             is_clearing: self.choice.is_clearing,
-            is_for_pool: self.is_for_pool,
+            is_for_pool: false,
         }
     }
 }
@@ -115,8 +163,8 @@ pub(super) struct Reserving<'s> {
     pub held: Vec<Rc<PlannedReservation<'s>>>,
     /// The requirements of the jobs that this plan has left waiting for workers so far.
     pub left_waiting: Vec<&'s Requirements>,
-    /// By queue: the jobs for which this plan has found or sought a reservation.
-    tried: BTreeMap<&'s str, usize>,
+    /// The number of jobs for which this plan has found or sought a reservation.
+    tried: BTreeMap<Line<'s>, usize>,
     /// Whether a queued task could overtake a job with these requirements.
     passable: BTreeMap<&'s Requirements, bool>,
     /// The jobs that tasks in the way of a reservation may be waiting for.
@@ -124,6 +172,10 @@ pub(super) struct Reserving<'s> {
     /// The machines that pools can start, and their capacity for them.
     sizes: OnceCell<Vec<Size<'s>>>,
     capacity: OnceCell<PoolCapacity<'s>>,
+    coming: OnceCell<Vec<ComingMachines<'s>>>,
+    /// By job: the ordinals of the tasks that have a lease.
+    leases: OnceCell<BTreeMap<u64, Vec<u32>>>,
+    credits: BTreeMap<&'s Bucket, Credit>,
     /// The plan continues a pass, whose first plan has chosen the workers.
     pub is_resumed: bool,
 }
@@ -138,7 +190,7 @@ impl<'s> Planner<'s> {
 
         let mut all_stored = state.reservations().into_owned();
         all_stored.sort_by_cached_key(|stored| state.by_standing(stored.job_id));
-        for stored in all_stored.iter().take(limits::RESERVATIONS) {
+        for stored in all_stored.iter().take(turns::MAX_RESERVATIONS) {
             if let Some(reservation) = self.renew(stored) {
                 self.hold(reservation);
             }
@@ -163,26 +215,27 @@ impl<'s> Planner<'s> {
             (holder, self.stage(&holder))
         };
 
+        let stage = stage?;
         let clock = self.clock(&holder, stored.since_ms);
-        let (reach, choice) = match stage {
-            Some(Stage::Restart) => (Stage::Restart, self.stay(&holder, &clock, stored)),
-            Some(limit @ (Stage::Quota | Stage::Queue | Stage::Licenses)) => {
-                self.await_limit(&holder, limit, &clock, stored)
-            }
-            Some(Stage::Workers) => (Stage::Workers, self.choose_again(&holder, &clock, stored)?),
-            None => (Stage::Workers, self.outlast_try(&holder, &clock, stored)?),
+        let (reach, choice) = if is_only_of_limits(stored)
+            && let Some(choice) = self.parts_until_machine(&holder)
+        {
+            (stage, choice)
+        } else if stage == Stage::Restart {
+            (stage, self.stay(&holder, &clock, stored))
+        } else if stage.is_limit() {
+            self.await_limit(&holder, stage, &clock, stored)
+        } else {
+            let on_workers = self.choose_again(&holder, &clock, stored);
+            let choice = on_workers.or_else(|| self.parts_until_machine(&holder))?;
+            (stage, choice)
         };
 
         Some(PlannedReservation {
-            holder,
-            choice,
-            grown: stored.grown,
-            clock,
-            stage: stage.unwrap_or(reach),
             reach,
-            is_for_pool: stored.is_for_pool,
             is_stored: true,
             matters: Cell::new(true),
+            ..PlannedReservation::new(holder, stored.grown, clock, stage, choice)
         })
     }
 
@@ -195,10 +248,6 @@ impl<'s> Planner<'s> {
         clock: &Clock,
         stored: &Reservation,
     ) -> (Stage, Choice) {
-        if self.is_between_tries(holder, clock, stored) {
-            return (stage, Choice::without_workers(Start::UNKNOWN));
-        }
-
         let has_workers = !is_only_of_limits(stored);
         let ends = self.ends_within_limits(holder, clock);
         let reach = if !self.keeps_ages() {
@@ -248,7 +297,7 @@ impl<'s> Planner<'s> {
 
         let must_stay =
             self.reserving.is_resumed || stored.sessions.iter().any(|id| self.is_reconnecting(*id));
-        if must_stay && !(stored.is_for_pool && is_only_of_limits(stored)) {
+        if must_stay {
             return Some(self.stay(holder, clock, stored));
         }
 
@@ -265,10 +314,6 @@ impl<'s> Planner<'s> {
         stored: &Reservation,
     ) -> Option<Choice> {
         if is_only_of_limits(stored) {
-            if stored.is_for_pool {
-                return self.limits_until_boot(holder, clock);
-            }
-
             // The job has waited for its part of a limit, and keeps it while its machine boots.
             let start = clock.end(clock.now_ms, NO_TIME_LIMIT);
             return self
@@ -314,10 +359,17 @@ impl<'s> Planner<'s> {
 
     /// Reserves capacity for a job that can't start, if its turn has come. Returns whether it now has an expected start.
     pub(super) fn reserve(&mut self, head: &Head<'s>) -> bool {
+        if self.has_credit(head) {
+            return false;
+        }
+
         let holder = self.contender(head.job_id(), head.requirements());
-        if self.reservation_of(holder.job).is_some() {
-            self.count_try(&holder);
-        } else if let Some(new) = self.new_reservation(holder, head.grown, None) {
+        let new = match self.reservation_of(holder.job).cloned() {
+            Some(own) => self.with_worker(&own),
+            None => self.new_reservation(holder, head.grown, None),
+        };
+        if let Some(new) = new {
+            self.release(holder.job);
             self.overtake(&new);
             self.hold(new);
         }
@@ -358,38 +410,71 @@ impl<'s> Planner<'s> {
         } else {
             self.earlier_in_queue(&holder)
         };
-        let is_queue_at_limit = !has_launch && self.queue_has_reserved_enough(&holder, &earlier);
-        if is_queue_at_limit || self.grid_has_reserved_enough(&holder) {
+
+        let may_have_workers = if has_launch {
+            !self.grid_has_reserved_enough(&holder, Line::of_workers(&holder))
+        } else {
+            self.has_turn(&holder, Line::of_workers(&holder))
+        };
+        let may_have_parts = if holder.is_multi_node() {
+            may_have_workers
+        } else {
+            self.is_limited(&holder) && self.has_turn(&holder, Line::of_parts(&holder))
+        };
+        if !may_have_workers && !may_have_parts {
             return None;
         }
 
         let stage = self.stage(&holder)?;
         let clock = self.clock(&holder, self.state.time_ms);
-        let first = self.choose_first(&holder, stage, &clock, &earlier, offered);
-        let is_overtaken = first.is_none();
-        let choice =
-            first.or_else(|| self.choose_if_overtaken(&holder, stage, &clock, &earlier))?;
-        let reach = if is_overtaken { Stage::Workers } else { stage };
+        let mut choice = None;
+        if may_have_workers {
+            choice = self.choose_workers(&holder, stage, &clock, &earlier, offered);
+        }
+        if may_have_parts && choice.is_none() {
+            choice = self.choose_parts(&holder, stage, &clock, &earlier, offered);
+        }
+        let choice = choice?;
 
         // Pools act on the stored reservations, so the first job in line that depends on them doesn't wait for a contest.
         let depends_on_pools = holder.is_multi_node() || choice.limit_room.is_some();
         let is_first_in_line =
             depends_on_pools && stage == Stage::Workers && !self.is_wanted_by_waiting_job(&choice);
         Some(PlannedReservation {
-            holder,
-            choice,
-            grown,
-            clock,
-            stage,
-            reach,
-            is_for_pool: is_overtaken && stage == Stage::Workers,
-            is_stored: false,
             matters: Cell::new(has_launch || is_first_in_line),
+            ..PlannedReservation::new(holder, grown, clock, stage, choice)
         })
     }
 
-    /// The room of a new reservation, for a job whose room other tasks could take bit by bit.
-    fn choose_first(
+    /// Counts the turn of a job that has a reservation. Returns a better one if it has only parts, and may now have a worker.
+    fn with_worker(&mut self, own: &PlannedReservation<'s>) -> Option<PlannedReservation<'s>> {
+        let holder = &own.holder;
+        if !own.has_only_parts() {
+            self.count_try(Line::of_workers(holder));
+            return None;
+        }
+
+        self.count_try(Line::of_parts(holder));
+        if !self.has_workers_for(holder) {
+            return None;
+        }
+
+        let stage = self.stage(holder)?;
+        let choice = if stage.is_limit() && self.has_free_worker(holder) && self.has_lent_parts(own)
+        {
+            // This may be the machine that was started for the job.
+            self.worker_until_parts(holder, stage, &own.clock, &[])?
+        } else if self.has_turn(holder, Line::of_workers(holder)) {
+            let earlier = self.earlier_in_queue(holder);
+            self.choose_workers(holder, stage, &own.clock, &earlier, None)?
+        } else {
+            return None;
+        };
+        Some(own.moved_to(stage, choice))
+    }
+
+    /// The workers or places that a job reserves in its turn, if it could lose them or its part of the limits to other tasks.
+    fn choose_workers(
         &mut self,
         holder: &Contender<'s>,
         stage: Stage,
@@ -397,64 +482,69 @@ impl<'s> Planner<'s> {
         earlier: &[Rc<PlannedReservation>],
         offered: Option<SiteName<'s>>,
     ) -> Option<Choice> {
-        if !self.could_be_overtaken(holder, stage) {
+        if stage.is_limit() {
+            if !self.needs_worker_until_parts(holder, stage) {
+                return None;
+            }
+
+            let choice = self.worker_until_parts(holder, stage, clock, earlier)?;
+            self.count_try(Line::of_workers(holder));
+            return Some(choice);
+        }
+
+        let is_for_parts = !self.could_be_overtaken(holder);
+        if is_for_parts && !self.needs_parts_until_worker(holder) {
             return None;
         }
 
         let sites = self.sites_to_reserve(holder, stage, earlier, offered)?;
-        self.count_try(holder);
+        self.count_try(Line::of_workers(holder));
+        let choice = self.choose(holder, clock, &sites, None)?;
 
-        let choice = if stage == Stage::Workers {
-            self.choose(holder, clock, &sites, None)?
-        } else {
-            let ends = self.ends_within_limits(holder, clock);
-            Choice::without_workers(self.start_within_limits(holder, stage..=stage, clock, ends))
-        };
-
-        // Beside an earlier job of the queue whose start is known, only a near start is worth draining more workers.
-        if !clock.is_near(&choice.start) && shares_site_with_known_start(&choice, &sites, earlier) {
-            return None;
-        }
-        Some(choice)
+        // The jobs that were left waiting need no reservation for that worker, and must not fall behind this one.
+        let jumps_line = is_for_parts && self.is_wanted_by_waiting_job(&choice);
+        (!jumps_line && is_worth_draining(&choice, clock, &sites, earlier)).then_some(choice)
     }
 
-    /// The reservations of the jobs that come before this one in its queue.
+    /// The room of a job that reserves only its part of the limits, if other tasks could take that part.
+    fn choose_parts(
+        &mut self,
+        holder: &Contender<'s>,
+        stage: Stage,
+        clock: &Clock,
+        earlier: &[Rc<PlannedReservation>],
+        offered: Option<SiteName<'s>>,
+    ) -> Option<Choice> {
+        let until_machine = self.parts_until_machine(holder);
+        let has_prospect = until_machine.is_some() || stage.is_limit();
+        if !has_prospect || !self.shares_limit(holder, stage) {
+            return None;
+        }
+
+        if until_machine.is_none() {
+            self.sites_to_reserve(holder, stage, earlier, offered)?;
+        }
+        self.count_try(Line::of_parts(holder));
+
+        until_machine.or_else(|| {
+            let ends = self.ends_within_limits(holder, clock);
+            let start = self.start_within_limits(holder, stage..=stage, clock, ends);
+            Some(Choice::without_workers(start))
+        })
+    }
+
+    /// The reservations of workers by the jobs that come before this one in its queue.
     fn earlier_in_queue(&self, holder: &Contender) -> Vec<Rc<PlannedReservation<'s>>> {
         self.reserving
             .held
             .iter()
-            .filter(|other| self.state.stands_before(other.holder.job, holder.job))
+            .filter(|other| !other.has_only_parts() && other.holder.stands_before(holder))
             .cloned()
             .collect()
     }
 
-    /// Whether a job's queue has as many `earlier` reservations, or as many tries in this plan, as it may.
-    fn queue_has_reserved_enough(
-        &self,
-        holder: &Contender,
-        earlier: &[Rc<PlannedReservation>],
-    ) -> bool {
-        let tried = self
-            .reserving
-            .tried
-            .get(holder.queue())
-            .copied()
-            .unwrap_or_default();
-        tried.max(earlier.len()) >= limits::RESERVATIONS_OF_A_QUEUE
-    }
-
-    /// Whether jobs of at least this one's standing have all the reservations that there may be.
-    fn grid_has_reserved_enough(&self, holder: &Contender) -> bool {
-        let reservations = self.reserving.held.iter();
-        let ahead = reservations.filter(|other| other.holder.standing >= holder.standing);
-        ahead.count() >= limits::RESERVATIONS
-    }
-
-    /// Whether other queued tasks could take what a job waits for, bit by bit as it comes free.
-    fn could_be_overtaken(&mut self, holder: &Contender<'s>, stage: Stage) -> bool {
-        if stage != Stage::Workers {
-            return self.shares_limit(holder, stage);
-        }
+    /// Whether other queued tasks could take the workers that a job waits for, bit by bit as they come free.
+    fn could_be_overtaken(&mut self, holder: &Contender<'s>) -> bool {
         if holder.is_multi_node() {
             return true;
         }
@@ -511,10 +601,6 @@ impl<'s> Planner<'s> {
         })
     }
 
-    fn count_try(&mut self, holder: &Contender<'s>) {
-        *self.reserving.tried.entry(holder.queue()).or_default() += 1;
-    }
-
     /// Releases what later jobs of the same queue have reserved on the workers of a new reservation, if its start is known.
     fn overtake(&mut self, new: &PlannedReservation<'s>) {
         if !new.choice.start.is_known() {
@@ -529,7 +615,16 @@ impl<'s> Planner<'s> {
             .filter(|job| self.state.stands_before(new.holder.job, *job))
             .collect();
         for job in later_jobs {
+            // A job that also waits for a pool keeps its parts and its age.
+            let rest = self.reservation_of(job).and_then(|later| {
+                let choice = self.parts_until_machine(&later.holder)?;
+                Some(later.moved_to(later.stage, choice))
+            });
+
             self.release(job);
+            if let Some(rest) = rest {
+                self.hold(rest);
+            }
             new.contest();
         }
     }
@@ -591,8 +686,8 @@ impl<'s> Planner<'s> {
         let Some(reservation) = self.reservation_of(head.job_id()) else {
             return;
         };
-        // The reservation is for another task of the job.
-        if reservation.grown != head.grown {
+        // The reservation is for another task of the job, or the start is only supposed.
+        if reservation.grown != head.grown || self.has_credit(head) {
             return;
         }
 
@@ -607,6 +702,12 @@ impl<'s> Planner<'s> {
         if !still_waits {
             self.release(head.job_id());
         }
+    }
+
+    /// The first log time at which a reservation is old enough for a task that it has kept out.
+    pub(super) fn next_lending_ms(&self) -> Option<u64> {
+        let times = self.reserving.held.iter().map(|held| held.lends_ms.get());
+        times.fold(None, earliest)
     }
 
     /// The commands that bring the stored reservations up to date.
@@ -658,16 +759,18 @@ fn has_smaller_task(indexes: &Indexes, requirements: &Requirements) -> bool {
     queued_shapes.any(|queued| !requirements.shapes.iter().any(|shape| shape.fits(queued)))
 }
 
-/// Whether the site of a choice already has one of the `earlier` reservations, with a known start.
-fn shares_site_with_known_start(
+/// Beside one of the `earlier` reservations whose start is known, only a near start is worth draining more of a site.
+fn is_worth_draining(
     choice: &Choice,
+    clock: &Clock,
     sites: &[Site],
     earlier: &[Rc<PlannedReservation>],
 ) -> bool {
     let Some(site) = sites.iter().find(|site| choice.overlaps(site)) else {
-        return false;
+        return true;
     };
-    earlier
-        .iter()
-        .any(|other| other.choice.start.is_known() && other.choice.overlaps(site))
+
+    let mut earlier = earlier.iter();
+    clock.is_near(&choice.start)
+        || !earlier.any(|other| other.choice.start.is_known() && other.choice.overlaps(site))
 }

@@ -111,6 +111,14 @@ impl<'s> Planner<'s> {
             } else if has_waiting_tasks && !is_at_limit {
                 self.reserving.left_waiting.push(head.requirements());
             }
+
+            if fits_nowhere && !opens_trials && self.has_left_parts_open(&head) {
+                if !has_waiting_tasks {
+                    lane.push_next(self.state, &head);
+                } else if granted == wanted {
+                    lane.push(head);
+                }
+            }
             return granted;
         }
 
@@ -121,6 +129,14 @@ impl<'s> Planner<'s> {
             lane.push_next(self.state, &head);
         }
         granted
+    }
+
+    /// Whether a start in this plan may have ended a reservation of parts of the limits. The bucket's next task must then get
+    /// its turn to reserve them, before later jobs take them.
+    fn has_left_parts_open(&self, head: &Head<'s>) -> bool {
+        let job_id = head.job_id();
+        self.has_placed_tasks(job_id)
+            && self.is_limited(&self.contender(job_id, head.requirements()))
     }
 
     /// Whether no worker has capacity for any alternative of a head, even in the reservations that yield to it.

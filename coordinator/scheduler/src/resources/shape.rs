@@ -113,6 +113,17 @@ impl Shape {
             .unwrap_or(u64::MAX)
     }
 
+    /// These resources and those of `count` tasks of a shape, saturating.
+    pub fn with(&self, shape: &Self, count: u32) -> Self {
+        let sum = |own: u64, each: u64| own.saturating_add(each.saturating_mul(count.into()));
+        Self {
+            cpu_milli: sum(self.cpu_milli, shape.cpu_milli),
+            memory_mib: sum(self.memory_mib, shape.memory_mib),
+            scratch_gib: sum(self.scratch_gib, shape.scratch_gib),
+            gpus: self.gpus.saturating_add(shape.gpus.saturating_mul(count)),
+        }
+    }
+
     pub fn add(&mut self, other: &Self) {
         self.cpu_milli += other.cpu_milli;
         self.memory_mib += other.memory_mib;

@@ -83,7 +83,8 @@ impl Load {
 
     /// This load with `count` more running tasks of a shape.
     pub fn with(mut self, shape: &Shape, count: u32) -> Self {
-        (0..count).for_each(|_| self.lease(shape, false));
+        self.running += u64::from(count);
+        self.used = self.used.with(shape, count);
         self
     }
 
@@ -182,6 +183,15 @@ impl Queue {
     /// The run time that this queue's reservations assume for a task without a time limit.
     pub fn patience_ms(&self) -> u64 {
         self.patience_ms.unwrap_or(limits::PATIENCE_MS)
+    }
+
+    /// Whether the queue has a limit on its running tasks or their resources.
+    pub fn has_limits(&self) -> bool {
+        let limits = &self.limits;
+        limits.max_running > 0
+            || limits.max_cpu_milli > 0
+            || limits.max_memory_mib > 0
+            || limits.max_gpus > 0
     }
 
     /// Counts how many more tasks of this shape the queue's limits allow at the given load.

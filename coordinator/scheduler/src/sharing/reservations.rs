@@ -46,6 +46,16 @@ impl State {
         }
     }
 
+    /// Whether a plan may have something to reserve although the grid has no worker: the parts of limits for which jobs
+    /// compete while their pools are at zero.
+    pub fn reserves_without_workers(&self) -> bool {
+        let is_limited = |queue: &Queue| queue.has_limits() || !queue.quotas.is_empty();
+
+        self.sessions.is_empty()
+            && self.has_pools()
+            && (!self.licenses.by_name.is_empty() || self.queues.values().any(is_limited))
+    }
+
     /// A sort key that puts jobs of a greater standing first.
     pub(crate) fn by_standing(&self, id: u64) -> Reverse<Option<Precedence>> {
         Reverse(self.jobs.get(id).and_then(|job| {

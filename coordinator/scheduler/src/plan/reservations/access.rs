@@ -38,6 +38,11 @@ impl<'a> Contender<'a> {
         self.requirements.nodes > 0
     }
 
+    /// Whether this job comes before another in one queue.
+    pub fn stands_before(&self, other: &Contender) -> bool {
+        self.turn < other.turn && self.queue() == other.queue()
+    }
+
     /// The number of tasks that must start together: all nodes of a multi-node job, and otherwise one.
     pub fn tasks_at_once(&self) -> u32 {
         self.requirements.nodes.max(1)
@@ -79,6 +84,16 @@ pub(crate) struct Barrier {
     pub outranks: Option<Precedence>,
     /// The longest time limit with which a task could use the room now.
     pub backfill_ms: u64,
+    /// The time until the reservation is old enough to lend its part of the limits to the job, if it isn't yet.
+    pub lends_in_ms: Option<u64>,
+}
+
+/// What a job has by its reservation.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReservedRoom {
+    pub start: Start,
+    /// It lends its part of the limits only by its age.
+    pub lends_by_age: bool,
 }
 
 /// The reservations that keep a job from room which is free.
@@ -94,14 +109,19 @@ pub(crate) struct Barriers {
 }
 
 impl State {
-    /// The expected start of a job that has a reservation.
-    pub(crate) fn expected_start(&self, id: u64) -> Option<Start> {
+    /// `None` if a job has no reservation.
+    pub(crate) fn reserved_room(&self, id: u64) -> Option<ReservedRoom> {
         if !self.reservations().iter().any(|stored| stored.job_id == id) {
             return None;
         }
 
         let planner = Planner::of_responsive(self);
-        Some(planner.reservation_of(id)?.choice.start)
+        let reservation = planner.reservation_of(id)?;
+        Some(ReservedRoom {
+            start: reservation.choice.start,
+            lends_by_age: planner.is_limited(&reservation.holder)
+                && planner.parts_of(reservation).is_some(),
+        })
     }
 
     /// Asks the planner which reservations keep a job out.
@@ -119,17 +139,24 @@ impl State {
         let mut job = planner.contender(id, requirements);
         job.turn = turn;
 
+        // A time limit that opens some room is of no use if the limits stay closed to it.
+        let within_limits_ms = planner.backfill_within_limits_ms(&job);
+        let within_limits = |barrier: Barrier| Barrier {
+            backfill_ms: barrier.backfill_ms.min(within_limits_ms),
+            ..barrier
+        };
+
         let mut by_session = BTreeMap::new();
         for worker in &planner.workers {
             if let Some(barrier) = planner.barrier_on_worker(&job, worker) {
-                by_session.insert(worker.session, barrier);
+                by_session.insert(worker.session, within_limits(barrier));
             }
         }
 
         let of_shared_limit = planner.barrier_of_shared_limit(&job);
         Barriers {
             by_session,
-            of_limit: planner.barrier_of_limit(&job),
+            of_limit: planner.barrier_of_limit(&job).map(within_limits),
             of_places: planner
                 .barrier_of_places(&job)
                 .filter(|_| of_shared_limit.is_none()),
@@ -179,8 +206,30 @@ impl<'s> Planner<'s> {
     fn barrier_of_limit(&self, job: &Contender) -> Option<Barrier> {
         barrier_of_all(job.requirements.shapes.iter().map(|shape| {
             let reservation = self.allowance_of(job, shape).blocked_by?;
-            Some(self.as_barrier(job, reservation))
+            let parts = self.parts_of(reservation);
+            let kept_until_ms = parts.and_then(|parts| self.kept_until_ms(job, reservation, parts));
+
+            Some(Barrier {
+                backfill_ms: self.backfill_of_parts_ms(reservation),
+                lends_in_ms: kept_until_ms.map(|until_ms| until_ms - self.state.time_ms),
+                ..self.as_barrier(job, reservation)
+            })
         }))
+    }
+
+    /// The longest time limit with which a job could borrow all the reserved parts that it needs.
+    fn backfill_within_limits_ms(&self, job: &Contender) -> u64 {
+        let reservations = self.reserving.held.iter();
+        reservations
+            .filter(|reservation| self.needs_parts_of(job, reservation))
+            .map(|reservation| self.backfill_of_parts_ms(reservation))
+            .min()
+            .unwrap_or(u64::MAX)
+    }
+
+    fn backfill_of_parts_ms(&self, reservation: &PlannedReservation) -> u64 {
+        let until_start_ms = reservation.choice.start.backfill_ms - self.state.time_ms;
+        until_start_ms.min(self.longest_borrower_ms(reservation))
     }
 
     /// The first reservation that keeps a suitable pool from growing for a job.
@@ -223,6 +272,7 @@ impl<'s> Planner<'s> {
             job: reservation.holder.job,
             outranks: (standing > job.standing).then_some(standing),
             backfill_ms: reservation.choice.start.backfill_ms - self.state.time_ms,
+            lends_in_ms: None,
         }
     }
 

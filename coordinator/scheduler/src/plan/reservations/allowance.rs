@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
-use super::{Clock, Contender, PlannedReservation, Start, start::LeaseEnd};
+use super::{Clock, Contender, Parts, PlannedReservation, Start, start::LeaseEnd};
 use crate::{
     job::Job,
-    plan::{OwnerInQueue, Planner, lanes::Head},
+    plan::{OwnerInQueue, Planner, earliest, lanes::Head},
     resources::{requirements::Requirements, shape::Shape},
     sharing::queue::Load,
-    state::indexes::Bucket,
+    state::indexes::{Bucket, ReadyQueue},
 };
 
 /// The number of tasks that are allowed where no limit applies.
@@ -64,11 +64,39 @@ pub(in crate::plan) struct Allowance<'p> {
     pub blocked_by: Option<&'p PlannedReservation<'p>>,
 }
 
-/// A job that has reserved its part of the limits up to a stage.
+/// The part of the limits up to a stage that a job has reserved for some tasks.
 #[derive(Debug, Clone, Copy)]
 struct ReservedPart<'a> {
     holder: &'a Contender<'a>,
     stage: Stage,
+    tasks: u32,
+}
+
+/// The limits that apply to one job, for telling quickly which other jobs have nothing to do with them.
+#[derive(Debug, Clone, Copy)]
+struct JobLimits<'a> {
+    owner: &'a str,
+    requirements: &'a Requirements,
+    has_queue_limit: bool,
+}
+
+impl JobLimits<'_> {
+    /// Whether an owner's tasks with these requirements may count against one of the limits up to a stage.
+    fn are_shared(&self, stage: Stage, owner: &str, requirements: &Requirements) -> bool {
+        let shares_quota = stage >= Stage::Quota && owner == self.owner;
+        let shares_queue_limit = stage >= Stage::Queue && self.has_queue_limit;
+        if (shares_quota || shares_queue_limit) && requirements.queue == self.requirements.queue {
+            return true;
+        }
+
+        let mut licenses = self.requirements.licenses.keys();
+        stage >= Stage::Licenses && licenses.any(|name| requirements.licenses.contains_key(name))
+    }
+
+    fn are_reserved_by(&self, reservation: &PlannedReservation) -> bool {
+        let holder = &reservation.holder;
+        self.are_shared(reservation.reach, holder.owner, holder.requirements)
+    }
 }
 
 /// The usage of the limits that apply to one job.
@@ -80,11 +108,41 @@ struct LimitUsage<'a> {
 }
 
 impl LimitUsage<'_> {
+    /// This usage of a job's limits, with all `parts` of a reservation, or else with that of its first start.
+    fn beside(
+        &self,
+        job: &Contender,
+        reservation: &PlannedReservation,
+        parts: Option<&Parts>,
+    ) -> Self {
+        let holder = &reservation.holder;
+        let mut usage = self.clone();
+        let mut add = |stage, tasks| {
+            let part = ReservedPart {
+                holder,
+                stage,
+                tasks,
+            };
+            usage.add_reserved(job.queue(), job.owner, &part);
+        };
+
+        match parts {
+            None => add(reservation.reach, holder.tasks_at_once()),
+            Some(parts) => {
+                // Beyond the tasks that the limits allow, only the next one gathers its part.
+                let tasks = parts.tasks_before(holder, job);
+                add(Stage::Workers, tasks.min(parts.allowed) as u32);
+                add(parts.next_stage, u32::from(tasks > parts.allowed));
+            }
+        }
+        usage
+    }
+
     /// Counts what another job has reserved of these limits, which are those of an `owner` in a `queue`.
     fn add_reserved(&mut self, queue: &str, owner: &str, part: &ReservedPart) {
         let other = part.holder;
         let shape = other.requirements.shape();
-        let tasks = other.tasks_at_once();
+        let tasks = part.tasks;
 
         let in_queue = other.queue() == queue;
         if part.stage >= Stage::Quota && in_queue && other.owner == owner {
@@ -153,6 +211,14 @@ impl Headroom {
 }
 
 impl<'s> Planner<'s> {
+    fn limits_of<'a>(&self, job: &Contender<'a>) -> JobLimits<'a> {
+        JobLimits {
+            owner: job.owner,
+            requirements: job.requirements,
+            has_queue_limit: self.state.queues[job.queue()].has_limits(),
+        }
+    }
+
     /// The usage of the limits that apply to an owner's tasks, including this plan's grants.
     fn limit_usage<'a>(&self, owner: &str, requirements: &'a Requirements) -> LimitUsage<'a> {
         let queue = &*requirements.queue;
@@ -236,8 +302,33 @@ impl<'s> Planner<'s> {
         capacity >= u64::from(job.tasks_at_once())
     }
 
+    /// Whether the limits would allow a task of this shape if nothing ran.
+    pub(super) fn is_ever_allowed(&self, job: &Contender, shape: &Shape) -> bool {
+        self.tasks_at(job, shape, &LimitUsage::default()) > 0
+    }
+
+    /// The number of further tasks that all limits allow at this usage.
+    fn tasks_at(&self, job: &Contender, shape: &Shape, usage: &LimitUsage) -> u64 {
+        self.headroom(job.owner, job.requirements, shape, usage)
+            .tasks()
+    }
+
+    /// The number of a job's further tasks that the limits allow, and the first limit that allows no more.
+    pub(super) fn allowed_and_next_stage(&self, job: &Contender) -> (u64, Stage) {
+        let requirements = job.requirements;
+        let usage = self.limit_usage(job.owner, requirements);
+        let headroom = self.headroom(job.owner, requirements, requirements.shape(), &usage);
+
+        let allowed = headroom.tasks();
+        (allowed, headroom.stage(allowed.saturating_add(1)))
+    }
+
     /// Like [`Self::remaining_capacity`], without what is reserved for other jobs.
     pub(in crate::plan) fn allowance(&self, head: &Head<'s>, shape: &Shape) -> u64 {
+        if let Some(tasks) = self.allowance_on_credit(head, shape) {
+            return tasks;
+        }
+
         let capacity = self.remaining_capacity(head.bucket, shape);
         if capacity == 0 || capacity == UNLIMITED || self.reserving.held.is_empty() {
             return capacity;
@@ -247,35 +338,40 @@ impl<'s> Planner<'s> {
         self.allowance_of(&job, shape).tasks
     }
 
-    /// What the limits allow a job beside the reservations that it neither passes nor backfills. Contests each reservation
-    /// whose part the job needs for a start.
+    /// What the limits allow a job beside the reservations that it neither passes nor may borrow from. Contests each
+    /// reservation whose parts the job needs for a start.
     pub(in crate::plan) fn allowance_of(&self, job: &Contender, shape: &Shape) -> Allowance<'_> {
         let needed = u64::from(job.tasks_at_once());
-        let mut tasks = self.capacity_beside(job.owner, job.requirements, shape, &[]);
-        let mut reserved = Vec::new();
+        let limits = self.limits_of(job);
+        let mut usage = self.limit_usage(job.owner, job.requirements);
+        let mut tasks = self.tasks_at(job, shape, &usage);
 
         for reservation in &self.reserving.held {
-            if self.passes(job, reservation) {
+            if tasks < needed || tasks == UNLIMITED {
+                break;
+            }
+            if !limits.are_reserved_by(reservation) || self.passes(job, reservation) {
                 continue;
             }
 
-            reserved.push(ReservedPart {
-                holder: &reservation.holder,
-                stage: reservation.reach,
-            });
-            let tasks_beside = self.capacity_beside(job.owner, job.requirements, shape, &reserved);
-            let prevents_start = tasks >= needed && tasks_beside < needed;
-            if prevents_start {
+            let parts = self.parts_of(reservation);
+            let beside_all = usage.beside(job, reservation, parts);
+            if self.tasks_at(job, shape, &beside_all) < needed {
                 reservation.contest();
             }
 
-            if reservation.backfills(job.requirements) {
-                reserved.pop();
-                continue;
+            let kept_until_ms = parts.and_then(|parts| self.kept_until_ms(job, reservation, parts));
+            let has_turnover = parts.is_some_and(|parts| parts.has_turnover);
+            if kept_until_ms.is_some() {
+                let lends_ms = &reservation.lends_ms;
+                lends_ms.set(earliest(lends_ms.get(), kept_until_ms));
+                usage = beside_all;
+            } else if !has_turnover && !reservation.backfills(job.requirements) {
+                usage = usage.beside(job, reservation, None);
             }
 
-            tasks = tasks_beside;
-            if prevents_start {
+            tasks = self.tasks_at(job, shape, &usage);
+            if tasks < needed {
                 return Allowance {
                     tasks,
                     blocked_by: Some(&**reservation),
@@ -287,6 +383,17 @@ impl<'s> Planner<'s> {
             tasks,
             blocked_by: None,
         }
+    }
+
+    /// Whether the limits allow a job to start, but only with parts of a reservation that it doesn't pass.
+    pub(super) fn needs_parts_of(&self, job: &Contender, reservation: &PlannedReservation) -> bool {
+        if !self.limits_of(job).are_reserved_by(reservation) || self.passes(job, reservation) {
+            return false;
+        }
+
+        let usage = self.limit_usage(job.owner, job.requirements);
+        let beside = usage.beside(job, reservation, self.parts_of(reservation));
+        self.stage_at(job, &usage) == Stage::Workers && self.stage_at(job, &beside).is_limit()
     }
 
     /// What a job waits for; `None` if a limit is too low for it altogether, or is reserved for another job.
@@ -320,7 +427,7 @@ impl<'s> Planner<'s> {
     }
 
     /// Whether a quota, a queue limit or a license applies to a job.
-    pub(super) fn is_limited(&self, job: &Contender) -> bool {
+    pub(in crate::plan) fn is_limited(&self, job: &Contender) -> bool {
         let mut shapes = job.requirements.shapes.iter();
         shapes
             .any(|shape| self.capacity_beside(job.owner, job.requirements, shape, &[]) < UNLIMITED)
@@ -328,42 +435,82 @@ impl<'s> Planner<'s> {
 
     /// Whether queued tasks with other requirements could take a job's part of the limits up to a stage.
     pub(super) fn shares_limit(&mut self, job: &Contender, stage: Stage) -> bool {
-        let ready = &self.state.indexes.ready;
         self.spend_steps_on_buckets();
 
-        let reserved = [ReservedPart { holder: job, stage }];
-        for bucket in ready.keys() {
+        let reserved = [ReservedPart {
+            holder: job,
+            stage,
+            tasks: job.tasks_at_once(),
+        }];
+        self.rival_buckets(job, stage).any(|(bucket, _)| {
             let owner = bucket.owner.as_deref().unwrap_or_default();
-            let has_other_quota = stage <= Stage::Quota && owner != job.owner;
-            if has_other_quota || *bucket.requirements == *job.requirements {
-                continue;
-            }
-
             let shape = bucket.requirements.shape();
             let with_reservation =
                 self.capacity_beside(owner, &bucket.requirements, shape, &reserved);
-            if with_reservation < self.remaining_capacity(bucket, shape) {
-                return true;
-            }
-        }
-        false
+            with_reservation < self.remaining_capacity(bucket, shape)
+        })
+    }
+
+    /// The first job of each bucket with other requirements that may count against a job's limits up to a stage.
+    pub(super) fn rivals(&self, job: &Contender, stage: Stage) -> Vec<Contender<'s>> {
+        let first_job = |(bucket, line): (&'s Bucket, &'s ReadyQueue)| {
+            let (_, job_id) = line.get_min()?;
+            Some(self.contender(job_id, &bucket.requirements))
+        };
+        self.rival_buckets(job, stage)
+            .filter_map(first_job)
+            .collect()
+    }
+
+    fn rival_buckets(
+        &self,
+        job: &Contender,
+        stage: Stage,
+    ) -> impl Iterator<Item = (&'s Bucket, &'s ReadyQueue)> {
+        let limits = self.limits_of(job);
+        let ready = self.state.indexes.ready.iter();
+        ready.filter(move |(bucket, _)| {
+            let owner = bucket.owner.as_deref().unwrap_or_default();
+            limits.are_shared(stage, owner, &bucket.requirements)
+                && *bucket.requirements != *limits.requirements
+        })
     }
 
     pub(super) fn spend_steps_on_buckets(&mut self) {
         self.spend_steps(self.state.indexes.ready.len() / BUCKETS_PER_STEP);
     }
 
-    /// The expected ends of the leases that count against a job's limits. This looks at every lease.
+    /// The expected ends of the leases that count against a job's limits.
     pub(super) fn ends_within_limits(
         &self,
         holder: &Contender,
         clock: &Clock,
     ) -> Vec<LeaseEnd<'s>> {
-        let sessions = self.state.sessions.values();
-        sessions
-            .flat_map(|session| self.ends_on(holder, clock, session))
-            .filter(|end| LIMITS.iter().any(|limit| limit.is_freed_by(holder, end)))
-            .collect()
+        let limits = self.limits_of(holder);
+
+        let mut ends = Vec::new();
+        for (&job_id, ordinals) in self.leases_by_job() {
+            let settings = &self.job(job_id).settings;
+            if limits.are_shared(Stage::Workers, &settings.owner, &settings.requirements) {
+                let end_of = |ordinal: &u32| self.end_of(holder, clock, job_id, *ordinal);
+                ends.extend(ordinals.iter().filter_map(end_of));
+            }
+        }
+
+        ends.retain(|end| LIMITS.iter().any(|limit| limit.is_freed_by(holder, end)));
+        ends
+    }
+
+    pub(super) fn leases_by_job(&self) -> &BTreeMap<u64, Vec<u32>> {
+        self.reserving.leases.get_or_init(|| {
+            let sessions = self.state.sessions.values();
+
+            let mut by_job = BTreeMap::<u64, Vec<u32>>::new();
+            for &(job_id, ordinal) in sessions.flat_map(|session| session.holds.leases()) {
+                by_job.entry(job_id).or_default().push(ordinal);
+            }
+            by_job
+        })
     }
 
     /// What a job would wait for without the tasks that other jobs have got since a time, unless these jobs outrank it.

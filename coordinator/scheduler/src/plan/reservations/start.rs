@@ -104,7 +104,7 @@ pub(super) struct Clock {
     pub now_ms: u64,
     /// The time at which the reservation was made.
     pub since_ms: u64,
-    patience_ms: u64,
+    pub patience_ms: u64,
 }
 
 impl Clock {
@@ -211,7 +211,7 @@ impl<'s> Planner<'s> {
     }
 
     /// The expected end of a task's lease, if it has one.
-    fn end_of(
+    pub(super) fn end_of(
         &self,
         holder: &Contender,
         clock: &Clock,

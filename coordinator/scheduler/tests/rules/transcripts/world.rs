@@ -337,6 +337,10 @@ impl World {
                     |explained| render::explanation(&explained),
                 )
             }
+            "advice" => {
+                let reasons = state.explain(job, ordinal, &pools).unwrap().reasons;
+                render::list(reasons.into_iter().map(|one| one.advice), "; ")
+            }
             "feasible" => {
                 let asked = commands::resources(&line.without(&["feasible"]));
                 Pool::feasible(&pools, &asked, &[]).map_or_else(|most| most, |()| "yes".to_owned())

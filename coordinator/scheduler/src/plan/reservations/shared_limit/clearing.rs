@@ -15,7 +15,7 @@ use crate::{
         gangs::{Site, SiteName},
         lanes::Head,
         reservations::{
-            Choice, Clock, Contender, PlannedReservation, Stage, Start, candidate::Candidate,
+            Choice, Clock, Contender, Line, PlannedReservation, Stage, Start, candidate::Candidate,
         },
     },
     resources::{pools::avoided_pools, shape::Shape},
@@ -76,8 +76,7 @@ impl<'s> Planner<'s> {
             return waits_for_tasks && own.grown == grown && !own.choice.is_clearing;
         }
 
-        let earlier = self.earlier_in_queue(holder);
-        !self.queue_has_reserved_enough(holder, &earlier) && !self.grid_has_reserved_enough(holder)
+        self.has_turn(holder, Line::of_workers(holder))
     }
 
     /// The sites in which a job could get its machines if others stopped.
@@ -218,15 +217,9 @@ impl<'s> Planner<'s> {
         let is_stored = own.is_some_and(|own| own.is_stored);
         self.release(holder.job);
         self.hold(PlannedReservation {
-            holder,
-            choice,
-            grown: head.grown,
-            clock,
-            stage: Stage::Workers,
-            reach: Stage::Workers,
-            is_for_pool: false,
             is_stored,
             matters: Cell::new(true),
+            ..PlannedReservation::new(holder, head.grown, clock, Stage::Workers, choice)
         });
         true
     }

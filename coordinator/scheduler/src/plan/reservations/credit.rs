@@ -1,0 +1,117 @@
+//! One machine on credit. A pool grows only for tasks that the limits allow, so a job that lends its parts would never get a
+//! worker to use them on. In the plans by which pools are sized, such a job therefore has exactly one task, which counts
+//! against no limit. No plan whose grants are proposed has credits.
+
+use std::collections::BTreeSet;
+
+use super::{PlannedReservation, Stage};
+use crate::{
+    State,
+    plan::{Planner, lanes::Head},
+    resources::shape::Shape,
+};
+
+/// The one task of a bucket whose first job lends its parts.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Credit {
+    job_id: u64,
+    is_used: bool,
+}
+
+impl State {
+    /// The sessions on which jobs will start once their parts return. A pool would replace each of these that it stopped.
+    pub(in crate::plan) fn sessions_on_credit(&self, heard: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let has_idle_machine = || {
+            self.sessions.values().any(|session| {
+                session.holds.leases().is_empty()
+                    && self.pools.contains_key(&*session.descriptor.pool)
+            })
+        };
+        if self.reservations.is_empty() || !has_idle_machine() {
+            return BTreeSet::new();
+        }
+
+        let booting = self.booting();
+        let planner = Planner::filled(self, heard, &booting, std::iter::empty());
+        let credits = planner.reserving.credits.values();
+        let job_ids: BTreeSet<u64> = credits.map(|credit| credit.job_id).collect();
+
+        let grants = planner.grants.iter();
+        grants
+            .filter(|run| job_ids.contains(&run.job_id) && run.session < self.next_session())
+            .map(|run| run.session)
+            .collect()
+    }
+}
+
+impl<'s> Planner<'s> {
+    /// Gives a credit to each stored reservation that lends its parts.
+    pub(in crate::plan) fn give_credits(&mut self) {
+        for reservation in self.reserving.held.clone() {
+            let job_id = reservation.holder.job;
+            if let Some(head) = self.head_of(job_id, reservation.grown)
+                && head.is_first(self.state)
+                && (self.has_lent_parts(&reservation) || self.offers_parts(&reservation))
+            {
+                let credit = Credit {
+                    job_id,
+                    is_used: false,
+                };
+                self.reserving.credits.insert(head.bucket, credit);
+            }
+        }
+    }
+
+    /// Whether a pool suits a job, and only tasks that later jobs have got during its wait keep it at a limit.
+    pub(super) fn has_lent_parts(&self, reservation: &PlannedReservation) -> bool {
+        let holder = &reservation.holder;
+        let may_have_lent = reservation.stage.is_limit()
+            && self.follows_age(holder)
+            && self.pool_prospect(holder.requirements).is_some();
+        if !may_have_lent {
+            return false;
+        }
+
+        let ends = self.ends_within_limits(holder, &reservation.clock);
+        let since_ms = self.wait_began_ms(reservation);
+        self.stage_before_lending(holder, since_ms, &ends) == Stage::Workers
+    }
+
+    /// Whether a later job may borrow the parts of a job that waits for a pool. It may lack only a machine of its own.
+    fn offers_parts(&self, reservation: &PlannedReservation) -> bool {
+        if reservation.stage != Stage::Workers {
+            return false;
+        }
+        let Some(parts) = self.parts_of(reservation).filter(|parts| parts.awaits_pool) else {
+            return false;
+        };
+
+        let rivals = self.rivals(&reservation.holder, Stage::Workers);
+        rivals.iter().any(|rival| {
+            self.needs_parts_of(rival, reservation)
+                && self.kept_until_ms(rival, reservation, parts).is_none()
+        })
+    }
+
+    pub(super) fn has_credit(&self, head: &Head<'s>) -> bool {
+        self.reserving.credits.contains_key(head.bucket)
+    }
+
+    /// The number of tasks that a head's credit still allows; `None` if it has none.
+    pub(super) fn allowance_on_credit(&self, head: &Head<'s>, shape: &Shape) -> Option<u64> {
+        let credit = self.reserving.credits.get(head.bucket)?;
+        let job = self.contender(head.job_id(), head.requirements());
+        Some(u64::from(
+            !credit.is_used && self.is_ever_allowed(&job, shape),
+        ))
+    }
+
+    /// Counts tasks against a head's credit, and returns whether it has one.
+    pub(in crate::plan) fn use_credit(&mut self, head: &Head<'s>, tasks: u32) -> bool {
+        let Some(credit) = self.reserving.credits.get_mut(head.bucket) else {
+            return false;
+        };
+        credit.is_used |= tasks > 0;
+        true
+    }
+}
