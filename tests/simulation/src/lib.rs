@@ -49,6 +49,9 @@ pub fn run(seed: u64, plant: Option<Plant>) -> Run {
     if plant.is_some_and(Plant::needs_shared_grid) {
         return play(Scenario::SharedGrid, seed, 0, plant);
     }
+    if plant.map_or(seed % 16 == 12, Plant::needs_quotas) {
+        return play(Scenario::Quotas, seed, 0, plant);
+    }
     if crowding::is_in(seed, plant) {
         return World::crowded(seed, plant).run();
     }

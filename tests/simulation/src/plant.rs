@@ -94,6 +94,10 @@ pub enum Plant {
     MaxCostIgnored,
     /// A repeated registration of a job definition is taken for a new one.
     DefinitionDoubled,
+    /// As in 0.7.0, later tasks borrow a job's parts of its limits at once, and no pool grows for it while they have them.
+    PartsOvertaken,
+    /// As in 0.7.0, a job keeps the parts that it has gathered for as long as its pool is sold out.
+    PartsHoarded,
 }
 
 impl Plant {
@@ -110,6 +114,12 @@ impl Plant {
                 | Self::MachinesIgnored
         ) || self.needs_features()
             || self.needs_shared_grid()
+            || self.needs_quotas()
+    }
+
+    /// Whether the bug shows only in [`crate::Scenario::Quotas`].
+    pub(crate) fn needs_quotas(self) -> bool {
+        matches!(self, Self::PartsOvertaken | Self::PartsHoarded)
     }
 
     /// Whether the bug shows only in [`crate::Scenario::SharedGrid`].

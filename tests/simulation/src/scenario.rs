@@ -1,6 +1,7 @@
 //! Scripted runs, each of which shows one promise. The invariants of the random runs hold in them too.
 
 mod broken_workers;
+mod quotas;
 mod saturated_array;
 mod shared_grid;
 mod staged;
@@ -8,8 +9,8 @@ mod staged;
 use clap::ValueEnum;
 use proto::internal::call_request::Request;
 use proto::v1::{
-    Checkpoint, CreateQueueRequest, IndexRange, JobSpec, JobState, QueueSettings, Resources,
-    RetryPolicy, SetScheduleRequest, TaskArray,
+    Checkpoint, Constraint, CreateQueueRequest, IndexRange, JobSpec, JobState, QueueSettings,
+    Resources, RetryPolicy, SetScheduleRequest, TaskArray,
 };
 
 use crate::{
@@ -44,6 +45,8 @@ pub enum Scenario {
     SharedGrid,
     /// Hinted tasks stay queued: for failovers, dependents, limits of time and failures, and workers that become idle.
     Staged,
+    /// Owners' jobs need pools that are at zero, full or sold out, while their later tasks fill quotas, queue limits and licenses.
+    Quotas,
 }
 
 impl Scenario {
@@ -51,6 +54,7 @@ impl Scenario {
         match self {
             Self::BrokenWorkers => broken_workers::WORKERS,
             Self::SaturatedArray => saturated_array::workers(seed),
+            Self::Quotas => quotas::WORKERS,
             _ => 3,
         }
     }
@@ -67,6 +71,7 @@ impl Scenario {
             Self::WrongClock => wrong_clock(world),
             Self::SharedGrid => shared_grid::play(world),
             Self::Staged => staged::play(world),
+            Self::Quotas => quotas::play(world),
         }
     }
 }
@@ -301,6 +306,14 @@ pub(crate) fn array(tasks: u64) -> Option<TaskArray> {
         }],
         rows: None,
     })
+}
+
+fn in_pool(pool: &str) -> Constraint {
+    Constraint {
+        label: "pool".to_owned(),
+        values: vec![pool.to_owned()],
+        ..Constraint::default()
+    }
 }
 
 fn has_succeeded(world: &World, job: u64) -> bool {

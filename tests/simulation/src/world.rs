@@ -20,7 +20,7 @@ mod unhealthy;
 mod watch;
 mod workers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::{CallId, Input};
 use proto::internal::{MemberReport, PeerMessage};
@@ -233,6 +233,8 @@ pub struct World {
     pub(crate) throttling_permille: u64,
     /// A group whose starts the fleet refuses, and its hint.
     pub(crate) refused_group: Option<(&'static str, Option<coordinator_core::FleetHint>)>,
+    /// The pools whose starts the fleet refuses.
+    pub(crate) sold_out_pools: BTreeSet<String>,
     /// The refusal of a scenario's last call.
     refusal: Option<proto::internal::Refusal>,
     /// Whether this seed has multi-node jobs, preemption and schedules.
@@ -406,6 +408,7 @@ impl World {
             stalled: None,
             throttling_permille: 0,
             refused_group: None,
+            sold_out_pools: BTreeSet::new(),
             refusal: None,
             has_features: false,
             has_spending: false,

@@ -50,11 +50,12 @@ const PLANTS_IN_CI: [&str; 4] = [
 ];
 
 /// Each scenario, with its length in CI and under `soak`.
-const SCENARIOS: [(&str, [&str; 2], [&str; 2]); 8] = [
+const SCENARIOS: [(&str, [&str; 2], [&str; 2]); 9] = [
     ("shared-grid", ["--seeds", "3"], ["--seeds", "100"]),
     ("broken-workers", ["--seconds", "20"], ["--seconds", "3600"]),
     ("evictions", ["--seeds", "1"], ["--seeds", "20"]),
     ("fixed-demand", ["--seeds", "2"], ["--seeds", "100"]),
+    ("quotas", ["--seeds", "1"], ["--seeds", "100"]),
     ("saturated-array", ["--seeds", "1"], ["--seeds", "12"]),
     ("slots", ["--slots", "10"], ["--slots", "1000"]),
     ("staged", ["--seeds", "1"], ["--seeds", "50"]),

@@ -5,7 +5,7 @@ use proto::{
         ChangeReservations, CreateQueue, DrainWorker, Reservation, SetQueue, StartMachines,
         command::Command,
     },
-    v1::report_item::Item,
+    v1::{WaitReason, report_item::Item},
 };
 use scheduler::State;
 
@@ -68,19 +68,19 @@ pub(super) fn tamper(plant: Plant, command: &mut Command, state: &State) -> Opti
             };
             settings.as_mut()?.patience = Some(prost_duration(patience_ms));
         }
-        (Plant::PatienceLost, Command::ChangeReservations(change)) => {
-            let moved = change
-                .added
-                .iter()
-                .map(|one| Reservation {
-                    since_ms: u64::MAX,
-                    ..one.clone()
-                })
-                .collect();
-            return Some(Command::ChangeReservations(ChangeReservations {
-                moved,
-                ..Default::default()
-            }));
+        (Plant::PatienceLost | Plant::PartsHoarded, Command::ChangeReservations(change)) => {
+            return Some(dated(change, u64::MAX));
+        }
+        (Plant::PartsOvertaken, Command::ChangeReservations(change)) => {
+            return Some(dated(change, 0));
+        }
+        (Plant::PartsOvertaken, Command::StartMachines(start)) => {
+            let mut holders = reservations.iter().map(|one| one.job_id);
+            if holders
+                .any(|job| state.pools_for(job).contains(&start.pool) && is_at_limit(job, state))
+            {
+                start.count = 0;
+            }
         }
         // Replacing a machine that makes way would starve a job, and end the seed before R6 is checked.
         (Plant::MachinesReplaced, Command::ForgetMachine(forget)) if !is_limit_awaited() => {
@@ -115,6 +115,25 @@ pub(super) fn tamper(plant: Plant, command: &mut Command, state: &State) -> Opti
         _ => {}
     }
     None
+}
+
+/// The command that gives the reservations which a change adds another age.
+fn dated(change: &ChangeReservations, since_ms: u64) -> Command {
+    let added = change.added.iter().cloned();
+    Command::ChangeReservations(ChangeReservations {
+        moved: added.map(|one| Reservation { since_ms, ..one }).collect(),
+        ..Default::default()
+    })
+}
+
+fn is_at_limit(job: u64, state: &State) -> bool {
+    let reasons = state.explain(job, None, &[]).unwrap_or_default().reasons;
+    reasons.iter().any(|one| {
+        matches!(
+            one.reason(),
+            WaitReason::Quota | WaitReason::QueueLimit | WaitReason::ResourcesLicense
+        )
+    })
 }
 
 fn is_in_limited_pool(reservation: &Reservation, state: &State) -> bool {

@@ -33,6 +33,15 @@ impl World {
                         zones: Vec::new(),
                     };
                 }
+                (FleetTask::Start, None) if self.sold_out_pools.contains(&order.pool) => {
+                    self.count("pool sold out");
+                    return FleetDone {
+                        order,
+                        result: Err("sold out".to_owned()),
+                        hint: None,
+                        zones: Vec::new(),
+                    };
+                }
                 (FleetTask::Start, None) => match &self.refused_group {
                     Some((group, hint)) if *group == order.group => {
                         return FleetDone {

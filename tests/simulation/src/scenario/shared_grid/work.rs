@@ -3,6 +3,7 @@
 use proto::v1::{Checkpoint, Constraint, JobSpec};
 
 use super::{ENDLESS_SECONDS, LIMITED, POOL, array, drivers::DRIVER, task};
+pub(super) use crate::scenario::in_pool;
 use crate::{
     client::{prost_duration, sweep},
     features::{REQUEUE_EXIT, make_gang},
@@ -109,14 +110,6 @@ fn staged(spec: JobSpec, random: &mut Random) -> JobSpec {
         resources: spec.resources,
         checkpoint,
         ..sweep(spec, random.between(4, 12))
-    }
-}
-
-pub(super) fn in_pool(pool: &str) -> Constraint {
-    Constraint {
-        label: "pool".to_owned(),
-        values: vec![pool.to_owned()],
-        ..Constraint::default()
     }
 }
 
