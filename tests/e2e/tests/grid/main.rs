@@ -76,6 +76,7 @@ mod prefetch;
 mod project_copies;
 mod provenance;
 mod queues;
+mod quotas_and_pools;
 #[path = "../random_results/mod.rs"]
 mod random_results;
 mod readme;
