@@ -8,6 +8,7 @@ mod dispatch;
 mod failover;
 mod grid_start;
 mod latency;
+mod lent;
 mod line;
 mod memory;
 mod million;
@@ -110,7 +111,7 @@ pub const ON_REQUEST: [(&str, &[Measurement]); 7] = [
 ];
 
 /// The measurements that run by default.
-pub const MEASUREMENTS: [Measurement; 18] = [
+pub const MEASUREMENTS: [Measurement; 19] = [
     Measurement {
         bars: &[spawn::RATIO, spawn::SANDBOXED],
         measure: spawn::measure,
@@ -122,6 +123,10 @@ pub const MEASUREMENTS: [Measurement; 18] = [
     Measurement {
         bars: &[waiting::RATIO],
         measure: || without_workers(waiting::measure),
+    },
+    Measurement {
+        bars: &[lent::RATIO],
+        measure: lent::measure,
     },
     Measurement {
         bars: &submits::BARS,

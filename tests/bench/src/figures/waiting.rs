@@ -104,7 +104,7 @@ fn schedule(number: u32) -> v1::SetScheduleRequest {
 }
 
 /// Makes these calls, a hundred at a time.
-async fn write_all<R: proto::methods::Unary + Sync>(
+pub async fn write_all<R: proto::methods::Unary + Sync>(
     client: &client::Grid,
     requests: impl Iterator<Item = R>,
 ) -> anyhow::Result<()> {
