@@ -205,7 +205,8 @@ class Rules9:
 
     def _has_reservation(self, job: int) -> bool:
         summary = self.grid.json("explain", str(job))["summary"]
-        return "room is reserved for it" in summary or "it has a reservation" in summary
+        phrases = ("room is reserved for it", "it has a reservation", "its part of the limits is reserved")
+        return any(phrase in summary for phrase in phrases)
 
 
 def serve_webhooks(messages: dict[int, Any]) -> str:

@@ -1,6 +1,6 @@
 //! What tasks get of a local directory.
 
-use e2e::Grid;
+use e2e::{CommandLine, Grid};
 
 #[test]
 fn no_upload_has_the_leftovers_of_a_fetch() {

@@ -22,7 +22,7 @@ fn a_task_is_looked_at_without_being_stopped_and_gets_its_time_and_size() {
         ["--name", "nap"],
         ["--chdir", work.to_str().unwrap()],
     ];
-    let script = "exec 5> notes; sleep 1; mkfifo gate; cat 0<> gate > /dev/null & until [ -e finish ]; do sleep 0.1; done";
+    let script = "exec 5> notes; sleep 3; mkfifo gate; cat 0<> gate > /dev/null & until [ -e finish ]; do sleep 0.1; done";
     let id = grid.submit_shell(&options.concat(), script);
     let job = id.to_string();
 

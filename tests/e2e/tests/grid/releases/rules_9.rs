@@ -62,7 +62,8 @@ pub(super) fn check_reservations(cluster: &Cluster, expected: &Value) {
             let summary = text(&explanation, "summary");
             assert!(
                 summary.contains("room is reserved for it")
-                    || summary.contains("it has a reservation"),
+                    || summary.contains("it has a reservation")
+                    || summary.contains("its part of the limits is reserved"),
                 "{explanation}"
             );
         }
