@@ -109,6 +109,13 @@ impl Disk {
         }
         format!("{stem}{mark}{ending}")
     }
+
+    /// Whether a file is called `stored` only because another name had taken its own on a disk like this one. A name that
+    /// another kind of disk has changed stays, since its user's scripts know it by now.
+    pub fn was_taken(&self, name: &str, stored: &str) -> bool {
+        let confuses_names = self.ignores_case || self.ignores_form;
+        confuses_names && self.accepts(name) && stored == self.substitute(name, 0)
+    }
 }
 
 /// A text in Unicode's normalization form D.

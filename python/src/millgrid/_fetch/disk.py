@@ -61,6 +61,11 @@ class Disk:
         is_refused = self.has_windows_names and paths.windows_refuses(name)
         return len(name.encode()) <= self.max_name_bytes and not is_refused
 
+    def was_taken(self, name: str, stored: str) -> bool:
+        """Whether a file is called `stored` only because another name had taken its own on a disk like this one."""
+        confuses_names = self.ignores_case or self.ignores_form
+        return confuses_names and self.accepts(name) and stored == self.substitute(name, 0)
+
     def substitute(self, name: str, number: int) -> str:
         """An accepted name to use instead, with a hash of `name` before the first dot. Each `number` gives another."""
         mark = "~" + new_hash(name.encode() + b"/" * number).hexdigest()[:8]

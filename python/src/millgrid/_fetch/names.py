@@ -81,7 +81,7 @@ class Renames:
             for file in files
             if file.original_path is not None
             for place, part, name in zip(_places(file.path), _parts(file.path), _parts(file.original), strict=False)
-            if part != name and disk.accepts(name)
+            if disk.was_taken(name, part)
         }
 
         @functools.cache

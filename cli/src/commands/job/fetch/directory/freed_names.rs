@@ -59,7 +59,7 @@ impl Directory<'_> {
         for file in fetched.files().filter(|file| file.original_path.is_some()) {
             let parts = file.path.split('/').zip(file.original().split('/'));
             for (place, (part, name)) in places(&file.path).zip(parts) {
-                if part != name && self.names.disk().accepts(name) {
+                if self.names.disk().was_taken(name, part) {
                     changed.insert(place.to_owned(), name.to_owned());
                 }
             }
