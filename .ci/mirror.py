@@ -11,6 +11,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+#: Cargo runs this script, but doesn't notice when it changes.
+COMPILER = Path("xtask/compiler.sh")
+
 
 def git(*arguments: str) -> str:
     return os.fsdecode(subprocess.check_output(["git", *arguments]))
@@ -19,7 +22,9 @@ def git(*arguments: str) -> str:
 def files_of_clone() -> set[Path]:
     """The files and links that git doesn't ignore, whether committed or not."""
     names = git("ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
-    return {path for path in map(Path, names) if path.is_symlink() or path.is_file()}
+    files = {path for path in map(Path, names) if path.is_symlink() or path.is_file()}
+    # The index may still have the files of a directory that a link has replaced.
+    return {file for file in files if files.isdisjoint(file.parents)}
 
 
 def is_directory(path: Path) -> bool:
@@ -74,6 +79,8 @@ def main(mirror: Path) -> None:
     delete_others(mirror, files)
 
     changed = [file for file in sorted(files) if describe(file) != describe(mirror / file)]
+    if COMPILER in changed:
+        changed = sorted(files)
     for file in changed:
         replace(file, mirror / file)
     for link in filter(Path.is_symlink, changed):

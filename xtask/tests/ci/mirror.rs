@@ -162,6 +162,10 @@ fn a_library_is_compiled_again_only_if_one_of_its_files_is_new_or_has_changed() 
     assert_eq!(checkout.ci(), format!("first 1 {release}"));
     assert_eq!(checkout.library_time(), library_time);
 
+    checkout.write("xtask/compiler.sh", "");
+    checkout.ci();
+    assert!(checkout.library_time() > library_time);
+
     checkout.write("terraform/added.tf", "");
     assert_eq!(checkout.ci(), format!("first 2 {release}"));
 
