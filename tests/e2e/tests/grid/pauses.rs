@@ -1,5 +1,7 @@
 //! A worker on which a job keeps failing is paused for that job.
 
+use std::{fs, thread};
+
 use e2e::{CommandLine, Grid, Options, text, until, whole};
 
 use crate::SHORT_TIMEOUT;
@@ -19,6 +21,32 @@ fn a_broken_worker_costs_a_job_a_few_attempts() {
     a_single_job_retries_elsewhere(&grid);
     long_tasks_keep_their_retries(&grid);
     a_missing_program_is_blamed_on_the_worker(&grid);
+}
+
+#[test]
+fn wait_says_how_to_end_a_job_whose_tasks_all_fail_slowly() {
+    let grid = Grid::start(Options {
+        workers: 2,
+        cpus: 1,
+        ..Options::default()
+    });
+    let other = grid.submit(&["--", "sleep", "600"]);
+    grid.wait_for_state(other, "running", SHORT_TIMEOUT);
+    let id = grid.submit(&["--array", "1-1000", "--", "false"]);
+
+    let script = format!("exec millgrid wait {id} 2> told");
+    thread::scope(|scope| {
+        let waiting = scope.spawn(|| grid.shell(&script));
+        let told = || fs::read_to_string(grid.file("told")).unwrap_or_default();
+        until("`wait` has warned", SHORT_TIMEOUT * 2, || {
+            told().contains("--max-failures")
+        });
+
+        grid.millgrid(["cancel", &id.to_string()]).ok();
+        waiting.join().unwrap();
+        let advice = format!("`millgrid cancel {id}`");
+        assert_eq!(told().matches(&advice).count(), 1, "{}", told());
+    });
 }
 
 fn a_single_job_retries_elsewhere(grid: &Grid) {
