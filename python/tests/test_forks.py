@@ -9,7 +9,7 @@ import sys
 import millgrid
 
 PROGRAM = """
-import os, traceback, millgrid
+import os, time, traceback, millgrid
 
 client = millgrid.Client()
 
@@ -41,6 +41,14 @@ for use in (client.queues, lambda: held.wait(60), call, client.close):
 held.cancel()
 list(lines)
 in_child(call)
+
+remote = millgrid.remote(client=client)(abs)
+for _ in range(2):
+    remote.submit(1).result(60)
+    # The sender may close its subscription just after the result has come.
+    while remote._executor()._watch.open():
+        time.sleep(0.01)
+    in_child(lambda: remote.submit(2).result(60))
 """
 
 
@@ -50,5 +58,5 @@ def test_a_child_works_unless_the_parent_was_waiting_and_then_names_spawn(client
         [sys.executable, "-c", PROGRAM], env=environment, capture_output=True, text=True, timeout=120
     )
 
-    assert ended.stdout.split() == ["works", "spawn", "spawn", "spawn", "works", "works"], ended.stderr
+    assert ended.stdout.split() == ["works", *["spawn"] * 3, *["works"] * 4], ended.stderr
     assert ended.returncode == 0, ended.stderr

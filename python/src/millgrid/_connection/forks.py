@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from .._base import system
@@ -24,6 +24,8 @@ _POLL_SECONDS = 0.005
 _requests: set[object] = set()
 _streams: set[Any] = set()
 _stream_ended_at = 0.0
+#: For each stream that may stay open without work, a test of whether it has none now.
+_idle_tests: dict[Any, Callable[[], bool]] = {}
 
 _is_unusable = False
 #: The parent's objects, whose finalizers would call gRPC.
@@ -66,9 +68,20 @@ def _end_stream(call: Any) -> None:
     _streams.discard(call)
 
 
+def end_when_idle(call: Any, is_idle: Callable[[], bool]) -> None:
+    """Lets a fork cancel a stream that nobody waits for. Its owner begins another when it needs one."""
+    _idle_tests[call] = is_idle
+    call.add_done_callback(lambda _: _idle_tests.pop(call, None))
+
+
 def keep(inherited: object) -> None:
     """Keeps an object of the parent from being finalized in the child."""
     _inherited.append(inherited)
+
+
+def _is_idle(call: Any) -> bool:
+    test = _idle_tests.get(call)
+    return test is not None and test()
 
 
 def _is_quiet() -> bool:
@@ -76,11 +89,15 @@ def _is_quiet() -> bool:
 
 
 def _await_quiet() -> None:
-    """Lets a fork right after a wait succeed. An open stream wouldn't end in time, so it delays no fork."""
+    """Lets a fork right after a wait succeed. A stream in use wouldn't end in time, so it delays no fork."""
     deadline = time.monotonic() + _WAIT_SECONDS
     while not _is_unusable and not _is_quiet() and time.monotonic() < deadline:
-        if not all(call.done() for call in _streams.copy()):
+        open_streams = [call for call in _streams.copy() if not call.done()]
+        if not all(map(_is_idle, open_streams)):
             return
+
+        for call in open_streams:
+            call.cancel()
         time.sleep(_POLL_SECONDS)
 
 

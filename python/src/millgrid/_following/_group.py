@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._base._wire import WATCH_JOBS, Duration, jobs
+from .._connection import forks
 from .._errors import MillgridError
 from .._records._states import FINAL_TASK_STATES
 from ._watch import Change, Hub, Listener, Subscription, Watch, closed_error, pages
@@ -117,10 +118,12 @@ class Group(Watch):
         # The stream goes on without jobs, too: the next one may come in a moment.
         return self._stopped
 
+    def _is_idle(self) -> bool:
+        return self._ready.is_set() and not self._followed
+
     def _gives_up(self) -> bool:
         with self._lock:
-            idle = self._ready.is_set() and not self._followed
-            if self._stopped or idle:
+            if self._stopped or self._is_idle():
                 self._running = False
             return not self._running
 
@@ -128,7 +131,9 @@ class Group(Watch):
         return jobs.WatchJobsRequest(labels=dict([self._label]), tasks=True, patience=PATIENCE)
 
     def _open(self, request: jobs.WatchJobsRequest) -> tuple[Any, int, int]:
-        return self._hub._grid.stream_of_leader(WATCH_JOBS, request)
+        call, slot, generation = self._hub._grid.stream_of_leader(WATCH_JOBS, request)
+        forks.end_when_idle(call, self._is_idle)
+        return call, slot, generation
 
     def _refused(self, error: MillgridError) -> None:
         with self._lock:
