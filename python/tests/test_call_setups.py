@@ -85,6 +85,20 @@ def test_a_failed_initializer_spares_the_calls_with_another(client: millgrid.Cli
     assert spared.result(60) == 2
 
 
+def test_the_first_instance_of_a_class_that_is_sent_changes_no_initializer(client: millgrid.Client) -> None:
+    class Model:
+        pass
+
+    executor: Any = client.executor()
+    options: Any = {"initializer": lambda: Model()}
+    with executor:
+        before = executor._read_options(options)[1]
+        executor.submit(id, Model()).result(60)
+
+        assert executor._read_options(options)[1] == before
+        assert CallSetup.of(client, options).initializer == before
+
+
 def test_a_name_means_the_newest_job_at_the_submit(client: millgrid.Client) -> None:
     def prepare(text: str) -> None:
         client.submit(["sh", "-c", f"printf {text} > out"], name="prepared", outputs=["out"]).wait(60)

@@ -86,7 +86,7 @@ class CallSetup(NamedTuple):
         """Like `take`, for options that are used once. Also raises `Unpicklable`."""
         initializer = None
         if function := bound_initializer(options):
-            snapshot = Snapshot.of(function, reuse.pickler_of(options, in_flow=in_flow))
+            snapshot = Snapshot.of(function, reuse.initializer_pickler_of(options, in_flow=in_flow))
             initializer = payload.offloaded(reuse.shared_of(client, options), snapshot)
         return CallSetup.take(client, FixedOptions.of(options), initializer, Copies())
 

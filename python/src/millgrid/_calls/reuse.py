@@ -12,7 +12,7 @@ from .._syntax._grammar import refuse
 from .._worker.pickles import pickler_class
 from .locks import lack_of_lock
 from .values.shared import Shared
-from .values.stable import ReusablePickler, StablePickler
+from .values.stable import InitializerPickler, ReusablePickler, StablePickler
 
 if TYPE_CHECKING:
     from .._api._client import Client
@@ -33,6 +33,11 @@ def pickler_of(options: Mapping[str, Any], *, in_flow: bool = False) -> Any:
     if options.get("reuse"):
         return ReusablePickler
     return StablePickler if in_flow else pickler_class()
+
+
+def initializer_pickler_of(options: Mapping[str, Any], *, in_flow: bool = False) -> Any:
+    """The same for their initializer."""
+    return pickler_of(options, in_flow=in_flow) if in_flow or options.get("reuse") else InitializerPickler
 
 
 def shared_of(client: Client, options: Mapping[str, Any]) -> Shared:

@@ -343,7 +343,7 @@ class GridExecutor(Sender, Executor):
             self._check(fixed)
 
         initializer = bound_initializer(options)
-        return fixed, initializer and self._initializers.take(initializer, fixed.pickler)
+        return fixed, initializer and self._initializers.take(initializer, reuse.initializer_pickler_of(options))
 
     def _check(self, options: FixedOptions) -> None:
         spec = payload.check(self._client, options.given)

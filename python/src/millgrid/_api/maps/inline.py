@@ -14,6 +14,7 @@ from typing import Any, NoReturn, TypeVar
 from ..._calls import payload
 from ..._calls.answers import classes, results
 from ..._calls.parameters import Parameters
+from ..._calls.values.stable import InitializerPickler
 from ..._errors import MillgridError, RemoteTraceback, Unpicklable
 from ..._worker import pickles
 from ..executors.calls import GridFuture, inline_files_error
@@ -59,7 +60,7 @@ class Initialized:
 def _digest_of(initializer: Callable[[], object], loaded: dict[int, object]) -> bytes:
     """The hash of a pickle in which a loaded state, and whatever can't be pickled, counts by its identity."""
 
-    class Pickler(pickles.pickler_class()):  # type: ignore[misc]
+    class Pickler(InitializerPickler):
         def persistent_id(self, one: object) -> int | None:
             return id(one) if id(one) in loaded else None
 

@@ -21,6 +21,7 @@ from ..._worker.pickles import pickler_class
 
 #: The functions by which cloudpickle makes a class, and the position of its random ID among their arguments.
 _ID_POSITIONS = {"_make_skeleton_class": -2, "_make_skeleton_enum": -2, "_make_typevar": -1}
+_CLASS_MAKERS = ("_make_skeleton_class", "_make_skeleton_enum")
 
 #: The file of a cell in Jupyter or IPython. Its name changes with every edit of the cell, or with every run.
 _CELL = re.compile(r"ipykernel_\d+[/\\]|ipython-input-\d")
@@ -30,6 +31,16 @@ _RANDOM_SIGNATURE = re.compile(r"\w+\(.*( at 0x|frozenset\(\{)")
 #: A class keeps its first ID, so that a function and its arguments agree even if an attribute has changed between them.
 _CLASS_IDS: weakref.WeakKeyDictionary[Any, str] = weakref.WeakKeyDictionary()
 _LOCK = threading.RLock()
+
+
+class InitializerPickler(pickler_class()):  # type: ignore[misc]
+    """Gives an unchanged initializer the same pickle throughout this process, since another one needs new processes."""
+
+    def reducer_override(self, one: Any) -> Any:
+        reduced = super().reducer_override(one)
+        if isinstance(reduced, tuple) and reduced[0].__name__ in _CLASS_MAKERS:
+            _drop_slot_names(reduced[2])
+        return reduced
 
 
 class StablePickler(pickler_class()):  # type: ignore[misc]
@@ -49,8 +60,7 @@ class StablePickler(pickler_class()):  # type: ignore[misc]
         arguments = list(arguments)
         arguments[position] = self.class_id(one)
         if rest:
-            # `copyreg` adds this when the first instance is pickled.
-            rest[0][0].pop("__slotnames__", None)
+            _drop_slot_names(rest[0])
         return make, tuple(arguments), *rest
 
     def class_id(self, kind: Any) -> str:
@@ -101,6 +111,11 @@ class _SortedSet:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self._members), (sorted(self._members, key=_sort_key),)
+
+
+def _drop_slot_names(class_state: Any) -> None:
+    """`copyreg` adds this attribute when the first instance is pickled."""
+    class_state[0].pop("__slotnames__", None)
 
 
 def _has_random_docstring(one: Any) -> bool:
