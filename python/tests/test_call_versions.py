@@ -12,7 +12,7 @@ from typing import Any
 import millgrid
 import numpy
 import pytest
-from millgrid._ship import archives
+from millgrid._ship import archives, upload
 
 
 @pytest.fixture(autouse=True)
@@ -200,6 +200,25 @@ def test_a_write_through_a_mapping_reaches_the_next_map(
     assert "mapped" not in caplog.text.replace(os.getcwd(), "")
     assert remote.submit(0).result(120) == 2
     assert "in.bin` is mapped for writing" in caplog.text
+
+
+def test_a_write_through_a_mapping_during_the_upload_only_warns(
+    client: millgrid.Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mapping = numpy.memmap("in.bin", "u1", "w+", shape=2 << 20)
+    mapping[:16] = list(os.urandom(16))
+    mapping[0] = 1
+    measure = upload.measure
+
+    def measure_and_write(source: upload.Source) -> tuple[bytes, int]:
+        measured = measure(source)
+        mapping[0] = 2
+        return measured
+
+    monkeypatch.setattr(upload, "measure", measure_and_write)
+    with client.executor(inputs=["in.bin"]) as ex:
+        assert ex.submit(lambda: Path("in.bin").read_bytes()[0]).result(120) == 2
+    assert caplog.text.count("in.bin`") == 1
 
 
 def test_an_index_that_is_not_the_argument_warns(client: millgrid.Client) -> None:

@@ -83,8 +83,7 @@ class Changes:
         """Names those of the uploaded files that may differ from what a submit found, each once."""
         self._tell(changed(entries, watched), "changed after a submit, whose call may get the new version", hint)
 
-        if inodes := frozenset[int]().union(*(mark.mapped for _, mark in watched)):
-            paths = [entry.path for entry in entries if stat.S_ISREG(entry.mode) and entry.version[0] in inodes]
+        if paths := mapped_files(entries, watched):
             problem = "is mapped for writing, so a call may get what you write after its submit, without a warning"
             self._tell(paths, problem, f"map it for reading, or {hint}")
 
@@ -126,6 +125,13 @@ def changed(entries: Sequence[Entry], watched: Collection[Watched]) -> list[Path
 
     replaced = sorted(Path(root.path) for root in {root for root, _ in watched} if root.is_replaced())
     return list(dict.fromkeys([*files, *replaced, *directories]))
+
+
+def mapped_files(entries: Sequence[Entry], watched: Collection[Watched]) -> list[Path]:
+    """The files that may have changed without a trace, because a submit found them mapped for writing."""
+    inodes = frozenset[int]().union(*(mark.mapped for _, mark in watched))
+    files = (entry for entry in entries if entry.version[0] in inodes and stat.S_ISREG(entry.mode))
+    return list(dict.fromkeys(entry.path for entry in files))
 
 
 def _has_changed(entry: Entry, mark_ns: int) -> bool:

@@ -16,7 +16,7 @@ from ..._ship.archives import Record
 from ..._syntax._grammar import placeholders
 from ..._transfer.pipeline import pipelined
 from .calls import Call, Line
-from .changes import COMMON_HINT, OWN_HINT, Changes, changed
+from .changes import COMMON_HINT, OWN_HINT, Changes, changed, mapped_files
 
 if TYPE_CHECKING:
     from .._client import Client
@@ -70,7 +70,8 @@ class Files:
             try:
                 attachments = Attachments(self._client, line.setup, checked(self._client, line.setup), record)
             except InvalidArgument:
-                if tries == MAX_TRIES or not changed(record.entries, watched):
+                may_have_changed = changed(record.entries, watched) or mapped_files(record.entries, watched)
+                if tries == MAX_TRIES or not may_have_changed:
                     raise
                 tries += 1
             else:
