@@ -10,6 +10,7 @@ import os
 import random
 import subprocess
 import sys
+import tempfile
 import zipfile
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -144,6 +145,7 @@ class Lab:
         self.variables = {"TOKEN": ""}
         self.initializer_arguments = [[""]]
         self._mapped: dict[str, mmap.mmap] = {}
+        self._memory = tempfile.TemporaryDirectory(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
 
         for folder in "folder", "project", "samples", "pruned", "seeding":
             Path(folder).mkdir()
@@ -244,9 +246,10 @@ class Lab:
         return {".txt": f"{token}\n".encode(), ".so": self.library.replace(BLANK, token.encode())}
 
     def _write_mapped(self, contents: dict[str, bytes]) -> None:
-        """Only the first write to a page changes the file's times."""
+        """The files are on `tmpfs`. On a disk, their times would change whenever the kernel has written a page back."""
         for ending, content in contents.items():
             if ending not in self._mapped:
+                os.symlink(f"{self._memory.name}/mapped{ending}", f"mapped{ending}")
                 Path(f"mapped{ending}").write_bytes(b"\n" * (2 << 20))
                 with open(f"mapped{ending}", "r+b") as file:
                     self._mapped[ending] = mmap.mmap(file.fileno(), 0)
