@@ -1,7 +1,7 @@
 """Makes a directory a copy of the current clone, and dates only the files that differ.
 
-Usage: mirror.py DIRECTORY. Cargo trusts modification times, which say nothing between two clones. In the mirror they say
-whether a file has changed since the last build, whichever clone that was of.
+Usage: mirror.py DIRECTORY. Cargo trusts modification times, which say nothing between two clones. In the mirror they
+say whether a file has changed since the last build, whichever clone that was of.
 """
 
 import os

@@ -50,15 +50,18 @@ class Seeds:
         return watched
 
     def switch(self, spec: Any) -> None:
-        ended, self.spec = self.spec, spec
+        ended: Any = self.spec
+        self.spec = spec
         if self.module or (ended is None and spec is None):
             return
 
         try:
             before, self.states = self.states, generator_states()
-            pairs = [(before[name], self.states[name]) for name in before.keys() & self.states.keys()] if ended else []
+            pairs = [(before[name], self.states[name]) for name in before.keys() & self.states.keys()]
+            if ended is None or all(is_continuation(*pair) for pair in pairs):
+                return
             # A module that draws millions of numbers looks the same, but needn't have the word.
-            if not all(is_continuation(*pair) for pair in pairs) and any(map(mentions_seed, self.specs)):
+            if any(map(mentions_seed, self.specs)):
                 self.module = ended.name
         except Exception:
             # A generator can be replaced by anything, and a warning must not fail an import.
