@@ -2,7 +2,8 @@
 //! `allowance`), or workers and places in a pool (module `choice`), for which other machines may have to stop (module
 //! `shared_limit`). Every plan estimates its start anew (module `start`), and decides who may use the room meanwhile (module `access`).
 //! A job whose workers are scarce (module `scarce`) lends its part of the limits only by its age (module `lending`), and
-//! still gets a machine meanwhile (module `credit`). Module `turns` bounds the number of reservations.
+//! still gets a machine meanwhile (module `credit`). Jobs that wait for the same pool share their age (module `shortage`).
+//! Module `turns` bounds the number of reservations.
 //!
 //! A new reservation binds only the jobs that its plan serves later. It enters the log once one of them wants the room, and
 //! from then on binds them whatever their fair share.
@@ -15,6 +16,7 @@ mod credit;
 mod lending;
 mod scarce;
 mod shared_limit;
+mod shortage;
 mod start;
 mod turns;
 
@@ -24,7 +26,7 @@ use std::{
     rc::Rc,
 };
 
-use proto::internal::{Reservation, command::Command};
+use proto::internal::{ChangeReservations, Reservation, command::Command};
 
 pub(crate) use self::access::{Barrier, Barriers};
 pub(super) use self::access::{Contender, ReservationScope};
@@ -190,8 +192,10 @@ impl<'s> Planner<'s> {
 
         let mut all_stored = state.reservations().into_owned();
         all_stored.sort_by_cached_key(|stored| state.by_standing(stored.job_id));
-        for stored in all_stored.iter().take(turns::MAX_RESERVATIONS) {
-            if let Some(reservation) = self.renew(stored) {
+        for stored in &all_stored {
+            if let Some(reservation) = self.renew(stored)
+                && self.grid_has_room_for(&reservation)
+            {
                 self.hold(reservation);
             }
         }
@@ -470,7 +474,7 @@ impl<'s> Planner<'s> {
         } else {
             return None;
         };
-        Some(own.moved_to(stage, choice))
+        Some(own.moved_to(stage, choice)).filter(|moved| self.grid_has_room_for(moved))
     }
 
     /// The workers or places that a job reserves in its turn, if it could lose them or its part of the limits to other tasks.
@@ -622,7 +626,7 @@ impl<'s> Planner<'s> {
             });
 
             self.release(job);
-            if let Some(rest) = rest {
+            if let Some(rest) = rest.filter(|rest| self.grid_has_room_for(rest)) {
                 self.hold(rest);
             }
             new.contest();
@@ -714,6 +718,7 @@ impl<'s> Planner<'s> {
     pub(super) fn reservation_changes(&self) -> Vec<Command> {
         let mut kept = Vec::new();
         let mut added = Vec::new();
+        let mut backdated = Vec::new();
 
         // The newest come first, because storing a reservation makes older ones matter.
         for reservation in self.reserving.held.iter().rev() {
@@ -726,12 +731,22 @@ impl<'s> Planner<'s> {
                 kept.push(reservation.to_stored());
             } else {
                 added.push(reservation.to_stored());
+                backdated.extend(self.backdated(reservation));
             }
         }
 
         kept.reverse();
         added.reverse();
-        self.state.commands_for(kept, added)
+        let mut commands = self.state.commands_for(kept, added);
+
+        // An added reservation gets the time of its entry, so an earlier time takes a second one.
+        if !backdated.is_empty() {
+            commands.push(Command::ChangeReservations(ChangeReservations {
+                moved: backdated,
+                ..ChangeReservations::default()
+            }));
+        }
+        commands
     }
 
     /// Has the older reservations on the same workers stored too, or they would lose their precedence.

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The most jobs that a plan looks at, of those that the tasks of one job have submitted.
-const CHILDREN: usize = 64;
+pub(super) const CHILDREN: usize = 64;
 /// The most such jobs in all.
 const ALL_CHILDREN: usize = 1_024;
 /// The turn of a job that isn't submitted yet: behind all others of the default priority.
@@ -552,11 +552,43 @@ impl<'s> Planner<'s> {
             grown: reservation.grown,
             is_holder: true,
         });
-        let children = self.reserving.children.iter().map(|id| EntitledJob {
-            job_id: *id,
-            grown: None,
-            is_holder: false,
-        });
+        let in_the_way = self.reserving.children.iter().copied();
+        let children = in_the_way
+            .chain(self.awaited_borrowers())
+            .map(|job_id| EntitledJob {
+                job_id,
+                grown: None,
+                is_holder: false,
+            });
         holders.chain(children).collect()
+    }
+
+    /// The jobs that running tasks may be waiting for, and that need parts whose age has kept out another job in this plan.
+    fn awaited_borrowers(&self) -> Vec<u64> {
+        let held = self.reserving.held.iter();
+        let young: Vec<_> = held.filter(|held| held.lends_ms.get().is_some()).collect();
+        if young.is_empty() || self.state.indexes.children.is_empty() {
+            return Vec::new();
+        }
+
+        let mut children = Vec::new();
+        for (&job_id, ordinals) in self.leases_by_job() {
+            for &ordinal in ordinals {
+                let room = CHILDREN.min(ALL_CHILDREN - children.len());
+                children.extend(self.awaited_children(job_id, ordinal).take(room));
+            }
+        }
+
+        children.retain(|id| {
+            let Some(head) = self.head_of(*id, None) else {
+                return false;
+            };
+            let child = self.contender(*id, head.requirements());
+            young.iter().any(|reservation| {
+                self.needs_parts_of(&child, reservation)
+                    && self.awaited_from_ms(&child, &reservation.holder).is_some()
+            })
+        });
+        children
     }
 }

@@ -307,6 +307,31 @@ impl<'s> Planner<'s> {
         self.tasks_at(job, shape, &LimitUsage::default()) > 0
     }
 
+    /// Whether the limits would allow a job to start if only the `others` ran, each with as many of its tasks as it may.
+    pub(super) fn is_allowed_beside(&self, job: &Contender, others: &[(&Contender, u32)]) -> bool {
+        let mut usage = LimitUsage::default();
+        let licenses = job.requirements.licenses.keys();
+        usage.licenses.extend(licenses.map(|name| (&**name, 0)));
+
+        for &(holder, tasks) in others {
+            let allowed =
+                self.tasks_at(holder, holder.requirements.shape(), &LimitUsage::default());
+            let part = ReservedPart {
+                holder,
+                stage: Stage::Workers,
+                tasks: allowed.min(tasks.into()) as u32,
+            };
+            usage.add_reserved(job.queue(), job.owner, &part);
+        }
+        self.stage_at(job, &usage) == Stage::Workers
+    }
+
+    /// Whether the tasks of another job may count against one of a job's limits.
+    pub(super) fn has_common_limit(&self, job: &Contender, other: &Contender) -> bool {
+        self.limits_of(job)
+            .are_shared(Stage::Workers, other.owner, other.requirements)
+    }
+
     /// The number of further tasks that all limits allow at this usage.
     fn tasks_at(&self, job: &Contender, shape: &Shape, usage: &LimitUsage) -> u64 {
         self.headroom(job.owner, job.requirements, shape, usage)
@@ -345,6 +370,7 @@ impl<'s> Planner<'s> {
         let limits = self.limits_of(job);
         let mut usage = self.limit_usage(job.owner, job.requirements);
         let mut tasks = self.tasks_at(job, shape, &usage);
+        let mut most_tasks = UNLIMITED;
 
         for reservation in &self.reserving.held {
             if tasks < needed || tasks == UNLIMITED {
@@ -356,8 +382,14 @@ impl<'s> Planner<'s> {
 
             let parts = self.parts_of(reservation);
             let beside_all = usage.beside(job, reservation, parts);
-            if self.tasks_at(job, shape, &beside_all) < needed {
+            let unreserved = self.tasks_at(job, shape, &beside_all);
+            if unreserved < needed {
                 reservation.contest();
+            }
+
+            // A job that a task waits for borrows from a young reservation, but only for one start.
+            if parts.is_some_and(|parts| self.young_until_ms(job, reservation, parts).is_some()) {
+                most_tasks = most_tasks.min(unreserved.max(needed));
             }
 
             let kept_until_ms = parts.and_then(|parts| self.kept_until_ms(job, reservation, parts));
@@ -380,7 +412,7 @@ impl<'s> Planner<'s> {
         }
 
         Allowance {
-            tasks,
+            tasks: tasks.min(most_tasks),
             blocked_by: None,
         }
     }

@@ -11,11 +11,11 @@ use crate::{
     resources::shape::Shape,
 };
 
-/// The one task of a bucket whose first job lends its parts.
-#[derive(Debug, Clone, Copy)]
+/// The one task of a bucket in which a job lends its parts.
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Credit {
-    job_id: u64,
-    is_used: bool,
+    /// The job that has got the task.
+    used_by: Option<u64>,
 }
 
 impl State {
@@ -27,14 +27,15 @@ impl State {
                     && self.pools.contains_key(&*session.descriptor.pool)
             })
         };
-        if self.reservations.is_empty() || !has_idle_machine() {
+        let mut holders = self.reservations.iter().map(|stored| stored.job_id);
+        if !holders.any(|id| self.may_lend_by_age(id)) || !has_idle_machine() {
             return BTreeSet::new();
         }
 
         let booting = self.booting();
         let planner = Planner::filled(self, heard, &booting, std::iter::empty());
         let credits = planner.reserving.credits.values();
-        let job_ids: BTreeSet<u64> = credits.map(|credit| credit.job_id).collect();
+        let job_ids: BTreeSet<u64> = credits.filter_map(|credit| credit.used_by).collect();
 
         let grants = planner.grants.iter();
         grants
@@ -42,22 +43,55 @@ impl State {
             .map(|run| run.session)
             .collect()
     }
+
+    /// Whether a job has single tasks, and a license or a queue with limits or quotas.
+    fn may_lend_by_age(&self, job_id: u64) -> bool {
+        let Some(job) = self.jobs.get(job_id) else {
+            return false;
+        };
+
+        let requirements = &job.settings.requirements;
+        let queue = self.queues.get(&job.settings.queue);
+        let is_limited = !requirements.licenses.is_empty()
+            || queue.is_some_and(|queue| queue.has_limits() || !queue.quotas.is_empty());
+        requirements.nodes == 0 && is_limited
+    }
 }
 
 impl<'s> Planner<'s> {
-    /// Gives a credit to each stored reservation that lends its parts.
+    /// Gives a credit to the bucket of each stored reservation that lends its parts, as far as the limits could use the machines.
     pub(in crate::plan) fn give_credits(&mut self) {
+        let mut lenders = Vec::new();
         for reservation in self.reserving.held.clone() {
-            let job_id = reservation.holder.job;
-            if let Some(head) = self.head_of(job_id, reservation.grown)
-                && head.is_first(self.state)
-                && (self.has_lent_parts(&reservation) || self.offers_parts(&reservation))
+            let Some(head) = self.head_of(reservation.holder.job, reservation.grown) else {
+                continue;
+            };
+
+            // An earlier job of the bucket may still keep parts that this one only offers.
+            if self.has_lent_parts(&reservation)
+                || (head.is_first(self.state) && self.offers_parts(&reservation))
             {
-                let credit = Credit {
-                    job_id,
-                    is_used: false,
-                };
-                self.reserving.credits.insert(head.bucket, credit);
+                lenders.push((reservation, head));
+            }
+        }
+
+        for (reservation, head) in &lenders {
+            let job = &reservation.holder;
+
+            // Jobs that other pools suit don't count, because those pools may be sold out.
+            let earlier = lenders.iter().filter(|(other, _)| {
+                self.has_common_limit(job, &other.holder)
+                    && !self.passes(job, other)
+                    && self.needs_machines_of(job, &other.holder)
+            });
+            let earlier: Vec<_> = earlier
+                .map(|(other, head)| (&other.holder, self.pending(head)))
+                .collect();
+
+            if self.is_allowed_beside(job, &earlier) {
+                self.reserving
+                    .credits
+                    .insert(head.bucket, Credit::default());
             }
         }
     }
@@ -102,7 +136,7 @@ impl<'s> Planner<'s> {
         let credit = self.reserving.credits.get(head.bucket)?;
         let job = self.contender(head.job_id(), head.requirements());
         Some(u64::from(
-            !credit.is_used && self.is_ever_allowed(&job, shape),
+            credit.used_by.is_none() && self.is_ever_allowed(&job, shape),
         ))
     }
 
@@ -111,7 +145,9 @@ impl<'s> Planner<'s> {
         let Some(credit) = self.reserving.credits.get_mut(head.bucket) else {
             return false;
         };
-        credit.is_used |= tasks > 0;
+        if tasks > 0 {
+            credit.used_by = Some(head.job_id());
+        }
         true
     }
 }

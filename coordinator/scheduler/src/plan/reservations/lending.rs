@@ -3,12 +3,13 @@
 
 use proto::v1::ParentTask;
 
-use super::{Contender, PlannedReservation, Stage, start::NO_TIME_LIMIT};
+use super::{Contender, PlannedReservation, Stage, access::CHILDREN, start::NO_TIME_LIMIT};
 use crate::{
     Feature,
+    job::Job,
     plan::{Planner, earliest, machines::UNKNOWN_MS},
     sharing::reservations::CHILD_WAIT_MS,
-    state::indexes::QueuePosition,
+    state::indexes::{QueuePosition, turn_of},
 };
 
 /// A job waits for this many times a task's expected run time before it lends a part to that task.
@@ -74,7 +75,7 @@ impl<'s> Planner<'s> {
 
     fn find_parts(&self, reservation: &PlannedReservation) -> Option<Parts> {
         let holder = &reservation.holder;
-        if !self.follows_age(holder) {
+        if !self.follows_age(holder) || !self.is_limited(holder) {
             return None;
         }
 
@@ -93,8 +94,11 @@ impl<'s> Planner<'s> {
         let (allowed, stage_of_next) = self.allowed_and_next_stage(holder);
         let slots = free_slots.saturating_add(prospect.tasks);
 
+        let shortage_ms = self.shortage_began_ms(reservation).unwrap_or(u64::MAX);
+        let began_ms = self.wait_began_ms(reservation).min(shortage_ms);
+
         // A pool that delivers makes a job young again, so that its next machines get their parts too.
-        let grown_ms = self.wait_began_ms(reservation).max(prospect.delivered_ms);
+        let grown_ms = began_ms.max(prospect.delivered_ms);
         Some(Parts {
             line: self.line_of(reservation, slots.clamp(1, MAX_TASKS)),
             allowed,
@@ -105,7 +109,7 @@ impl<'s> Planner<'s> {
             },
             since_ms: reservation.clock.since_ms.min(grown_ms),
             awaits_pool,
-            has_turnover: self.runs_equal_task(holder),
+            has_turnover: self.running_equals(holder).next().is_some(),
         })
     }
 
@@ -115,31 +119,43 @@ impl<'s> Planner<'s> {
         let since_ms = reservation.clock.since_ms;
         let holder = &reservation.holder;
 
-        if !self.runs_equal_task(holder) {
-            return since_ms;
-        }
-
+        // The first task of a job that has just been released, or the task of a later job, says nothing about its wait.
         let job = self.job(holder.job);
-        let began_wall_ms = job.started_ms.get().unwrap_or(job.created_ms);
+        let mut equals = self.running_equals(holder);
+        let began_wall_ms = match job.started_ms.get() {
+            Some(started_ms) if equals.next().is_some() => started_ms,
+            None if equals.any(|turn| turn < holder.turn) => self.ready_wall_ms(job),
+            _ => return since_ms,
+        };
+
         let waited_ms = self.state.wall_ms.saturating_sub(began_wall_ms).max(0) as u64;
         since_ms.min(self.state.time_ms.saturating_sub(waited_ms))
     }
 
-    /// Whether a job, or one with its owner and requirements, runs a task or gets one in this plan.
-    fn runs_equal_task(&self, holder: &Contender) -> bool {
+    /// The wall clock at a job's submit, or at the end of its last dependency.
+    fn ready_wall_ms(&self, job: &Job) -> i64 {
+        let edges = job.after().iter();
+        let ends_ms = edges.filter_map(|edge| self.state.jobs.get(edge.job)?.ended_ms.get());
+        ends_ms.fold(job.created_ms, i64::max)
+    }
+
+    /// The turns of the jobs with the holder's owner and requirements that run a task or get one in this plan.
+    fn running_equals(&self, holder: &Contender) -> impl Iterator<Item = QueuePosition> {
         let planned = self
             .job_grants
             .keys()
             .filter(|id| self.has_placed_tasks(**id));
-        let mut running = self.leases_by_job().keys().chain(planned);
+        let running = self.leases_by_job().keys().chain(planned);
 
-        running.any(|id| {
+        running.filter_map(|id| {
             let settings = &self.job(*id).settings;
-            *settings.owner == *holder.owner && *settings.requirements == *holder.requirements
+            let is_equal =
+                *settings.owner == *holder.owner && *settings.requirements == *holder.requirements;
+            is_equal.then(|| turn_of(settings, *id))
         })
     }
 
-    /// The first waiting tasks of a reservation's bucket, from its job on.
+    /// The first waiting tasks of a reservation's bucket, from its job up to the next job that has a reservation.
     fn line_of(&self, reservation: &PlannedReservation, most_tasks: u64) -> Vec<WaitingTasks> {
         let first = self.head_of(reservation.holder.job, reservation.grown);
         let heads = std::iter::successors(first, |head| head.successor(self.state));
@@ -147,6 +163,11 @@ impl<'s> Planner<'s> {
         let mut line = Vec::new();
         let mut left = most_tasks;
         for head in heads.take(MAX_JOBS) {
+            let job_id = head.job_id();
+            if job_id != reservation.holder.job && self.reservation_of(job_id).is_some() {
+                break;
+            }
+
             let count = u64::from(self.pending(&head)).min(left);
             line.push(WaitingTasks {
                 turn: head.turn,
@@ -178,6 +199,18 @@ impl<'s> Planner<'s> {
         reservation: &PlannedReservation,
         parts: &Parts,
     ) -> Option<u64> {
+        let aged_ms = self.young_until_ms(job, reservation, parts)?;
+        let awaited_ms = self.awaited_from_ms(job, &reservation.holder);
+        earliest(Some(aged_ms), awaited_ms).filter(|until_ms| self.state.time_ms < *until_ms)
+    }
+
+    /// Like [`Self::kept_until_ms`], for a job that no task waits for.
+    pub(super) fn young_until_ms(
+        &self,
+        job: &Contender,
+        reservation: &PlannedReservation,
+        parts: &Parts,
+    ) -> Option<u64> {
         let limit_ms = job.requirements.time_limit_ms;
         let is_short = limit_ms != NO_TIME_LIMIT && limit_ms <= short_ms(reservation, parts);
         if is_short && reservation.backfills(job.requirements) {
@@ -189,12 +222,7 @@ impl<'s> Planner<'s> {
             .saturating_mul(WAIT_PER_RUN)
             .max(reservation.clock.patience_ms);
         let aged_ms = parts.since_ms.saturating_add(wait_ms);
-
-        let until_ms = earliest(
-            Some(aged_ms),
-            self.awaited_from_ms(job, &reservation.holder),
-        );
-        until_ms.filter(|until_ms| self.state.time_ms < *until_ms)
+        (self.state.time_ms < aged_ms).then_some(aged_ms)
     }
 
     /// The longest time limit with which the age of a reservation keeps no task out.
@@ -221,16 +249,25 @@ impl<'s> Planner<'s> {
         earliest(mean_ms, limit_ms).unwrap_or(UNKNOWN_MS)
     }
 
-    /// The log time from which a running task may be waiting for a job. Jobs that one task has submitted keep their order.
-    fn awaited_from_ms(&self, job: &Contender, holder: &Contender) -> Option<u64> {
+    /// The log time from which a running task may be stuck until a job starts. It isn't while any job that it has submitted
+    /// runs. Jobs that one task has submitted keep their order.
+    pub(super) fn awaited_from_ms(&self, job: &Contender, holder: &Contender) -> Option<u64> {
         let state = self.state;
         if state.indexes.children.is_empty() {
             return None;
         }
 
         let parent = self.parent_of(job)?;
-        let (_, lease) = state.running_parent(&parent)?;
+        let (parent_job, lease) = state.running_parent(&parent)?;
         if lease.has_exited || self.parent_of(holder) == Some(parent) {
+            return None;
+        }
+
+        let ordinal = proto::ranges::ordinal_of(parent_job.ranges(), parent.index)?;
+        let mut siblings = state
+            .children_of_task(parent.job_id, ordinal)
+            .take(CHILDREN);
+        if self.runs_task(job.job) || siblings.any(|id| self.runs_task(id)) {
             return None;
         }
 

@@ -2,7 +2,7 @@
 //! job's limit full on other workers, so that the limit and a worker are never free together. It therefore reserves
 //! whichever it gets first.
 
-use std::{cell::LazyCell, rc::Rc};
+use std::rc::Rc;
 
 use super::{Choice, Clock, Contender, PlannedReservation, Stage, Start};
 use crate::{
@@ -39,8 +39,8 @@ impl<'s> Planner<'s> {
     /// The room of a job that waits for a pool: its part of the limits, until a time that nobody knows.
     pub(super) fn parts_until_machine(&self, holder: &Contender) -> Option<Choice> {
         let awaits_pool = self.follows_age(holder)
-            && self.can_get_machine(holder)
             && self.is_limited(holder)
+            && self.can_get_machine(holder)
             && !self.has_free_worker(holder);
         awaits_pool.then(|| Choice::without_workers(Start::UNKNOWN))
     }
@@ -124,9 +124,12 @@ impl<'s> Planner<'s> {
     /// Whether only some workers suit a job, and none of them runs its tasks. The end of its own task would free both a
     /// worker and a part.
     pub(super) fn awaits_particular_worker(&self, holder: &Contender) -> bool {
-        let runs_task =
-            self.job(holder.job).counts.active() > 0 || self.has_placed_tasks(holder.job);
-        !runs_task && self.has_unsuited_worker(holder)
+        !self.runs_task(holder.job) && self.has_unsuited_worker(holder)
+    }
+
+    /// Whether a job runs a task, or gets one in this plan.
+    pub(super) fn runs_task(&self, job_id: u64) -> bool {
+        self.job(job_id).counts.active() > 0 || self.has_placed_tasks(job_id)
     }
 
     fn has_unsuited_worker(&self, holder: &Contender) -> bool {
@@ -163,32 +166,49 @@ impl<'s> Planner<'s> {
         prospect.is_some_and(|prospect| prospect.tasks > 0)
     }
 
-    /// `None` if no pool suits these requirements.
-    pub(super) fn pool_prospect(&self, requirements: &Requirements) -> Option<PoolProspect> {
-        let state = self.state;
-        let coming = self.reserving.coming.get_or_init(|| coming_machines(state));
-        let avoided = LazyCell::new(|| {
-            let sizes = self.reserving.sizes.get_or_init(|| state.sizes());
-            avoided_pools(sizes, requirements)
-        });
-
-        let tasks_on = |machines: &ComingMachines| {
-            let capacity = &machines.worker.capacity;
-            let shape = requirements.shape_on(&machines.worker)?;
-            if capacity.gpus > 0 && shape.gpus == 0 && avoided.contains(&machines.pool) {
-                return None;
-            }
-
-            let slots = if machines.has_known_size {
-                shape.times(capacity)
-            } else {
-                1
-            };
-            Some(machines.count.saturating_mul(slots))
+    /// Whether pools suit a job, and each of their groups that does suits the `other` job too.
+    pub(super) fn needs_machines_of(&self, job: &Contender, other: &Contender) -> bool {
+        let suits = |job: &Contender, machines: &ComingMachines| {
+            self.tasks_on(job.requirements, machines).is_some()
         };
 
+        let coming = self.coming().iter();
+        let mut suitable = coming.filter(|machines| suits(job, machines)).peekable();
+        suitable.peek().is_some() && suitable.all(|machines| suits(other, machines))
+    }
+
+    fn coming(&self) -> &[ComingMachines<'s>] {
+        self.reserving
+            .coming
+            .get_or_init(|| coming_machines(self.state))
+    }
+
+    /// The number of tasks that fit on a group's coming machines; `None` if the group doesn't suit them.
+    fn tasks_on(&self, requirements: &Requirements, machines: &ComingMachines) -> Option<u64> {
+        let capacity = &machines.worker.capacity;
+        let shape = requirements.shape_on(&machines.worker)?;
+
+        if capacity.gpus > 0 && shape.gpus == 0 {
+            let sizes = self.reserving.sizes.get_or_init(|| self.state.sizes());
+            if avoided_pools(sizes, requirements).contains(&machines.pool) {
+                return None;
+            }
+        }
+
+        let slots = if machines.has_known_size {
+            shape.times(capacity)
+        } else {
+            1
+        };
+        Some(machines.count.saturating_mul(slots))
+    }
+
+    /// `None` if no pool suits these requirements.
+    pub(super) fn pool_prospect(&self, requirements: &Requirements) -> Option<PoolProspect> {
+        let tasks_on = |machines: &ComingMachines| self.tasks_on(requirements, machines);
+
         let mut prospect = None;
-        for groups in coming.chunk_by(|one, other| one.pool == other.pool) {
+        for groups in self.coming().chunk_by(|one, other| one.pool == other.pool) {
             // The groups of a pool share its places.
             let Some(tasks) = groups.iter().filter_map(tasks_on).max() else {
                 continue;

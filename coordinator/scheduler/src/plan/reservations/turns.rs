@@ -3,9 +3,6 @@
 use super::{Contender, PlannedReservation};
 use crate::{limits, plan::Planner};
 
-/// The most reservations of both kinds together.
-pub(super) const MAX_RESERVATIONS: usize = 2 * limits::RESERVATIONS;
-
 /// Jobs of which only the first few may reserve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Line<'a> {
@@ -58,6 +55,17 @@ impl<'s> Planner<'s> {
         let ahead = reservations
             .filter(|other| line.is_of_kind(other) && other.holder.standing >= job.standing);
         ahead.count() >= limits::RESERVATIONS
+    }
+
+    /// Whether the grid may have one more reservation of this one's kind.
+    pub(super) fn grid_has_room_for(&self, reservation: &PlannedReservation) -> bool {
+        let holder = &reservation.holder;
+        let line = if reservation.has_only_parts() {
+            Line::of_parts(holder)
+        } else {
+            Line::of_workers(holder)
+        };
+        !self.grid_has_reserved_enough(holder, line)
     }
 
     pub(super) fn count_try(&mut self, line: Line<'s>) {

@@ -161,6 +161,13 @@ impl World {
         }
         // Reservations are a separate command, so they are applied only by a `plan` line that grants nothing.
         if planned.grants.is_empty() && !planned.reservations.is_empty() {
+            // A second change gives the added reservations their age.
+            if let [change, dates @ command::Command::ChangeReservations(_)] =
+                &planned.reservations[..]
+            {
+                self.apply(change.clone());
+                return Some(dates.clone());
+            }
             return planned.reservations.into_iter().next();
         }
         if !planned.publications.is_empty() {
