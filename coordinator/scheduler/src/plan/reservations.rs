@@ -21,7 +21,7 @@ mod start;
 mod turns;
 
 use std::{
-    cell::{Cell, OnceCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
 };
@@ -177,6 +177,8 @@ pub(super) struct Reserving<'s> {
     coming: OnceCell<Vec<ComingMachines<'s>>>,
     /// By job: the ordinals of the tasks that have a lease.
     leases: OnceCell<BTreeMap<u64, Vec<u32>>>,
+    /// By job with a stored reservation: whether it lacks only a pool's machine.
+    lacks_machine: RefCell<BTreeMap<u64, bool>>,
     credits: BTreeMap<&'s Bucket, Credit>,
     /// The plan continues a pass, whose first plan has chosen the workers.
     pub is_resumed: bool,

@@ -27,15 +27,25 @@ impl Planner<'_> {
         }
 
         let other = self.contender(stored.job_id, &job.settings.requirements);
-        let awaits_same_machines = self.has_common_limit(holder, &other)
-            && self.needs_machines_of(holder, &other)
-            && self.parts_until_machine(&other).is_some();
-        if !awaits_same_machines {
+        if !self.has_common_limit(holder, &other) || !self.needs_machines_of(holder, &other) {
             return false;
         }
 
-        let ends = self.ends_within_limits(&other, &self.clock(&other, stored.since_ms));
-        self.stage_before_lending(&other, stored.since_ms, &ends) == Stage::Workers
+        // The answer costs a look at all leases, and each younger reservation asks for it.
+        let mut known = self.reserving.lacks_machine.borrow_mut();
+        *known
+            .entry(other.job)
+            .or_insert_with(|| self.lacks_only_machine(&other, stored.since_ms))
+    }
+
+    /// Whether a job waits for a pool, and has its part of the limits or has lent it since a time.
+    fn lacks_only_machine(&self, job: &Contender, since_ms: u64) -> bool {
+        if self.parts_until_machine(job).is_none() {
+            return false;
+        }
+
+        let ends = self.ends_within_limits(job, &self.clock(job, since_ms));
+        self.stage_before_lending(job, since_ms, &ends) == Stage::Workers
     }
 
     /// A new reservation of parts with the age of its shortage, which then outlasts the job that has waited first.
