@@ -23,7 +23,9 @@ fn a_pool_grows_for_an_owner_whose_later_tasks_fill_the_quota() {
     let options = ["--array", "1-1000", "--constraint", "pool!=rare"];
     let later = grid.submit_shell(&options, "sleep 0.5");
     until("the quota is full", SHORT_TIMEOUT, || {
-        running(&grid, later) == QUOTA
+        // A worker doesn't report the start of such a short task.
+        let tasks = &grid.job(later)["tasks"];
+        whole(tasks, "leased") + whole(tasks, "running") == QUOTA
     });
 
     all_urgent_tasks_get_machines_from_zero(&grid);
