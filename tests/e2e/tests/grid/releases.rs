@@ -155,7 +155,7 @@ fn the_data_of_rules_13_opens_with_its_reservations_trials_curves_renewals_and_c
     rules_13::check_changed_names(&cluster, &expected);
     rules_13::check_renewals(&cluster, &expected);
     rules_13::check_paused_jobs(&cluster, &expected);
-    rules_13::check_pool_jobs(&mut cluster, &expected);
+    rules_13::check_pool_jobs(&cluster, &expected);
 }
 
 #[test]
@@ -365,6 +365,7 @@ fn check_jobs(cluster: &mut Cluster, expected: &Value) {
     }
 
     cluster.start_one("worker-1");
+    rules_13::start_pool_worker(cluster, expected);
     cluster
         .millgrid(["job", "release", &expected["held"].to_string()])
         .ok();

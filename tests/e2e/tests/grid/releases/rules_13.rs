@@ -27,12 +27,18 @@ pub(super) fn check_waits(cluster: &Cluster, expected: &Value) {
     }
 }
 
-/// Gives the pool its machine. Both the jobs that have reserved and those behind them then run.
-pub(super) fn check_pool_jobs(cluster: &mut Cluster, expected: &Value) {
+/// Gives the pool a worker, if the fixture has that pool. A retry would otherwise wait for its machines, which never join.
+pub(super) fn start_pool_worker(cluster: &mut Cluster, expected: &Value) {
+    if expected["pool_reservations"].is_null() {
+        return;
+    }
     cluster.prepare_worker("worker-3");
     cluster.set("worker-3", "MILLGRID_WORKER_POOL", "rare");
     cluster.start_one("worker-3");
+}
 
+/// Checks that both the jobs which have reserved for the pool and those behind them have run.
+pub(super) fn check_pool_jobs(cluster: &Cluster, expected: &Value) {
     for reservation in entries(expected, "pool_reservations", 2) {
         assert_eq!(output(cluster, whole(reservation, "holder")), ["delivered"]);
         assert_eq!(output(cluster, whole(reservation, "later")), ["later"]);
