@@ -127,8 +127,9 @@ def test_certificates_follow_their_files(
 ) -> None:
     monkeypatch.setattr("millgrid._connection._certificate._LOOK", 0.0)
     ca = client.grid.state / "ca"
-    for name in ("ann", "bob"):
-        issue = ["cluster", "issue-cert", "--ca", str(ca), "--role", "client", "--name", name, "--out", str(tmp_path)]
+    renewed = tmp_path / "renewed"
+    for name, out in (("ann", tmp_path), ("bob", tmp_path), ("ann", renewed)):
+        issue = ["cluster", "issue-cert", "--ca", str(ca), "--role", "client", "--name", name, "--out", str(out)]
         subprocess.run([client.grid.program, *issue], check=True, capture_output=True)
     cert, key = tmp_path / "ann.pem", tmp_path / "ann.key"
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -136,7 +137,12 @@ def test_certificates_follow_their_files(
         (tmp_path / "bob.key").replace(key)
         assert other.submit(["true"]).wait().info().owner == "ann", "a key without its certificate changes nothing"
         (tmp_path / "bob.pem").replace(cert)
-        assert other.submit(["true"]).wait().info().owner == "bob"
+        assert other.submit(["true"]).wait().info().owner == "ann", "a client never becomes another user"
+
+        (renewed / "ann.key").replace(key)
+        (renewed / "ann.pem").replace(cert)
+        assert other.submit(["true"]).wait().info().owner == "ann"
+        assert other._grid._renewal.current.cert == cert.read_bytes()
 
 
 def _dead(client: millgrid.DevClient) -> str:

@@ -40,12 +40,12 @@ def test_a_new_field_waits_for_the_rules_that_know_it(field: str, rules: int, mo
     history = jobs.History(rules_version=rules - 1)
     called: list[Any] = []
 
-    def function(method: Any) -> Any:
+    def ask(method: Any, request: Any, **_: Any) -> Any:
         called.append(method)
-        return lambda request, **_: history if method is GET_HISTORY else method.response()
+        return history if method is GET_HISTORY else method.response()
 
     grid = Grid(Settings(("https://a:1",), b"", b"", b"", dev=True))
-    monkeypatch.setattr(grid, "_connection", lambda *_: (0, SimpleNamespace(generation=1, belongs=True, try_timeout=10, function=function)))
+    monkeypatch.setattr(grid, "_connection", lambda *_: (0, SimpleNamespace(generation=1, belongs=True, try_timeout=10, ask=ask)))
     grid.call(SUBMIT_JOB, jobs.SubmitJobRequest(spec=jobs.JobSpec(outputs=[jobs.Output()])))
     assert called == [SUBMIT_JOB], "a plain job costs no question"
 
