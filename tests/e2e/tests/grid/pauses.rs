@@ -137,7 +137,7 @@ fn run_array(grid: &Grid, retries: &str, failure: &str, while_paused: impl FnOnc
     });
     while_paused();
 
-    std::fs::write(gate, "").unwrap();
+    fs::write(gate, "").unwrap();
     id
 }
 
