@@ -11,7 +11,9 @@ use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The time that a process gets to exit by itself, for example because its parent has ended.
-const GRACE: Duration = Duration::from_secs(2);
+///
+/// On a busy machine Node.js needs several seconds to exit after its last request.
+const GRACE: Duration = Duration::from_secs(15);
 
 /// Kills every process that names a path below `root` in its command line or environment, or works there; each is
 /// described.
