@@ -90,6 +90,7 @@ fn simulate(workspace: &Workspace, interrupt: &Interrupt, hours: u64) -> anyhow:
     let simulator = Simulator {
         workspace,
         interrupt,
+        cpu_meter: None,
     };
     println!("== simulation");
     print!(

@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 
 use super::{StepContext, Tally, concurrency::Concurrency, schedule::side_by_side};
 use crate::{
+    cpu_time::CpuMeter,
     process::{self, Interrupt},
     workspace::Workspace,
 };
@@ -74,15 +75,21 @@ pub struct Simulator<'a> {
     pub workspace: &'a Workspace,
     /// Whether to stop.
     pub interrupt: &'a Interrupt,
+    /// Where its CPU time is added up, if anywhere.
+    pub cpu_meter: Option<&'a CpuMeter>,
 }
 
 impl Simulator<'_> {
     /// Runs the simulator, which must exit with `code`, and returns its output.
     pub fn run(&self, arguments: &[&str], code: i32) -> anyhow::Result<String> {
-        let run = process::capture(
-            Command::new(self.workspace.program("simulation")).args(arguments),
-            self.interrupt,
-        )?;
+        let mut simulation = Command::new(self.workspace.program("simulation"));
+        simulation.args(arguments);
+        let capture = |command: &mut Command| process::capture(command, self.interrupt);
+        let run = match self.cpu_meter {
+            Some(cpu_meter) => cpu_meter.measure(&simulation, capture)?,
+            None => capture(&mut simulation)?,
+        };
+
         let command = format!("cargo xtask simulate {}", arguments.join(" "));
         ensure!(
             run.code == Some(code),
@@ -169,6 +176,7 @@ pub(super) fn soak(context: &StepContext) -> anyhow::Result<Tally> {
     let plants = Simulator {
         workspace: context.workspace,
         interrupt: context.interrupt,
+        cpu_meter: context.cpu_meter,
     }
     .plants()?;
     let tally = side_by_side(SIMULATORS.here(), plants.iter(), |plant| {
@@ -211,6 +219,7 @@ fn check(
     let (tally, text) = match run(&Simulator {
         workspace: context.workspace,
         interrupt: context.interrupt,
+        cpu_meter: context.cpu_meter,
     }) {
         Ok(result) => (Tally::PASSED, result),
         Err(error) => (Tally::FAILED, format!("FAILED: {error:#}")),
