@@ -538,7 +538,7 @@ class User:
         if self.warnings.mention("fresh=") and not self.may_share:
             self.faults["needless warning, fresh="] += 1
 
-        # The next episode has other executors, which warn anew.
+        # The next episode has other executors, which warn again.
         self.raced.clear()
         self.warnings.texts = [text for text in self.warnings.texts if "changed after" not in text]
 

@@ -16,7 +16,9 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// use client::Settings;
 ///
-/// # let (ca_pem, cert_pem, key_pem) = (Vec::new(), Vec::new(), Vec::new());
+/// # let ca_pem = Vec::new();
+/// # let cert_pem = Vec::new();
+/// # let key_pem = Vec::new();
 /// let endpoints = vec!["https://127.0.0.1:7070".to_owned()];
 /// let settings = Settings {
 ///     timeout: Duration::from_secs(5),

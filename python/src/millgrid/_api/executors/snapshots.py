@@ -141,7 +141,7 @@ def _matcher(function: object) -> Callable[[Any], bool] | None:
 
 
 def _matcher_of_partial(function: partial[Any]) -> Callable[[Any], bool] | None:
-    """An initializer is bound to its arguments anew for each submit."""
+    """An initializer is bound to its arguments again for each submit."""
     args = function.args
     is_constant = _CONSTANT.issuperset(map(type, args)) and _has_only_args(function)
     if not is_constant or (matches_inner := _matcher(function.func)) is None:
